@@ -16,11 +16,13 @@
 //!    [`DiskLog::rewrite_append_queue`].
 
 use std::collections::BTreeSet;
+use std::fs;
 
 use parking_lot::MutexGuard;
 use raft_engine::Command;
 use raft_engine::internals::LogQueue;
 
+use super::directory::Queue;
 use super::encode::STORE;
 use super::size_limit::Remedy;
 use super::{DiskLog, caught, write_error};
@@ -76,7 +78,15 @@ impl DiskLog {
     /// Deletes files if the log exceeds the purge threshold. Returns the regions that should be
     /// compacted.
     pub(super) fn purge(&self) -> Result<Vec<u64>> {
+        let mut size_limit = self.shared.size_limit.lock();
+        let suspends_copies =
+            size_limit.suspends_copies(self.disk_usage(), self.rewrite_queue_bytes());
+
         let mut regions = self.purge_by(|purge| {
+            if suspends_copies {
+                return Ok(Vec::new());
+            }
+
             if self.shared.engine.get_used_size() as u64 > self.shared.purge_threshold {
                 self.rewrite_tombstones(purge)?;
 
@@ -89,14 +99,15 @@ impl DiskLog {
             purged?.map_err(write_error)
         })?;
 
-        let mut size_limit = self.shared.size_limit.lock();
         let used_bytes = self.disk_usage();
         match size_limit.check(self, used_bytes) {
             Remedy::None => {}
             Remedy::Compact(region_ids) => regions.extend(region_ids),
             Remedy::Rewrite => {
                 self.rewrite()?;
-                size_limit.rewritten(used_bytes, self.disk_usage());
+
+                // The append queue now has only what was written during the rewrite.
+                size_limit.rewritten(used_bytes, self.rewrite_queue_bytes());
             }
         }
 
@@ -104,6 +115,17 @@ impl DiskLog {
         regions.sort_unstable();
         regions.dedup();
         Ok(regions)
+    }
+
+    fn rewrite_queue_bytes(&self) -> u64 {
+        let files = fs::read_dir(&self.shared.directory).into_iter().flatten();
+
+        files
+            .flatten()
+            .filter(|file| matches!(Queue::of(&file.path()), Some((Queue::Kept, _))))
+            .filter_map(|file| file.metadata().ok())
+            .map(|metadata| metadata.len())
+            .sum()
     }
 
     /// Rewrites all live data, and deletes all older files.

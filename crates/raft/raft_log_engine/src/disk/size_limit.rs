@@ -4,7 +4,9 @@
 //! asks to compact a region only if that has 32 old entries, and moves fewer to the rewrite queue,
 //! however large they are. So when the files exceed the threshold by half:
 //!
-//! 1. The next purges name every region that still has entries from before that moment.
+//! 1. The next purges name every region that still has entries from before that moment. If the
+//!    rewrite queue is large, they copy nothing meanwhile. On a slow disk the appends would outrun
+//!    the copies, and each purge would have more to copy than the last.
 //! 2. If the log is still too large afterwards, both queues are rewritten.
 //! 3. If that frees little, the rest cannot be compacted: each region keeps its last entry, for
 //!    example. The limit then rises, so that the same data is not copied again and again.
@@ -48,6 +50,8 @@ pub(super) struct SizeLimit {
     next_grace_purges: usize,
     /// `None` while the log is within its limit.
     compaction: Option<Compaction>,
+    /// Stays set if the disk is too full for a rewrite. Only ordinary purges can then free space.
+    has_unfinished_rewrite: bool,
 }
 
 impl Compaction {
@@ -73,7 +77,24 @@ impl SizeLimit {
             grace_purges_left: 0,
             next_grace_purges: GRACE_PURGES_MIN,
             compaction: None,
+            has_unfinished_rewrite: false,
         }
+    }
+
+    fn normal_limit(&self) -> u64 {
+        self.purge_threshold / 2 * 3
+    }
+
+    fn limit(&self) -> u64 {
+        self.normal_limit().max(self.retained_bytes / 2 * 3)
+    }
+
+    /// Returns whether a purge should leave the old entries to the regions, which will compact
+    /// them. A large rewrite queue shows that raft-engine would move them rather than free them.
+    pub(super) fn suspends_copies(&self, used_bytes: u64, rewrite_queue_bytes: u64) -> bool {
+        used_bytes > self.limit()
+            && rewrite_queue_bytes > self.purge_threshold / 2
+            && !self.has_unfinished_rewrite
     }
 
     /// Returns the next step for a log whose files take `used_bytes` after a purge.
@@ -84,14 +105,13 @@ impl SizeLimit {
         };
         self.grace_purges_left = self.grace_purges_left.saturating_sub(1);
 
-        let normal_limit = self.purge_threshold / 2 * 3;
-        if used_bytes <= normal_limit {
+        if used_bytes <= self.normal_limit() {
             self.next_grace_purges = GRACE_PURGES_MIN;
         }
 
-        let limit = normal_limit.max(self.retained_bytes / 2 * 3);
-        if used_bytes <= limit {
+        if used_bytes <= self.limit() {
             self.compaction = None;
+            self.has_unfinished_rewrite = false;
             return Remedy::None;
         }
 
@@ -104,6 +124,7 @@ impl SizeLimit {
         });
         if compaction.last_indexes.is_empty() || compaction.requests == REQUESTS_MAX {
             self.compaction = None;
+            self.has_unfinished_rewrite = true;
             return Remedy::Rewrite;
         }
 
@@ -111,11 +132,13 @@ impl SizeLimit {
         Remedy::Compact(compaction.last_indexes.keys().copied().collect())
     }
 
-    /// Records the size of the log before and after a [`Remedy::Rewrite`].
-    pub(super) fn rewritten(&mut self, bytes_before: u64, bytes_after: u64) {
-        let has_freed_little = bytes_after > bytes_before / 4 * 3;
+    /// Records the size of the log before a [`Remedy::Rewrite`], and how much of that was live.
+    pub(super) fn rewritten(&mut self, bytes_before: u64, live_bytes: u64) {
+        self.has_unfinished_rewrite = false;
+
+        let has_freed_little = live_bytes > bytes_before / 4 * 3;
         if has_freed_little {
-            self.retained_bytes = bytes_after;
+            self.retained_bytes = live_bytes;
             self.grace_purges_left = self.next_grace_purges;
             self.next_grace_purges = GRACE_PURGES_MAX.min(2 * self.next_grace_purges);
         } else {
@@ -151,6 +174,20 @@ mod tests {
         let mut limit = SizeLimit::new(THRESHOLD);
 
         assert_eq!(futile_rewrites(&mut limit, 100), [0, 3, 8, 17, 34, 67]);
+    }
+
+    #[test]
+    fn copies_resume_when_a_rewrite_fails() {
+        let mut limit = SizeLimit::new(THRESHOLD);
+        let used_bytes = 4 * THRESHOLD;
+        assert!(limit.suspends_copies(used_bytes, THRESHOLD));
+
+        let remedy = limit.check(&MemoryLog::new(), used_bytes);
+        assert!(matches!(remedy, Remedy::Rewrite));
+        assert!(!limit.suspends_copies(used_bytes, THRESHOLD));
+
+        limit.rewritten(used_bytes, THRESHOLD);
+        assert!(limit.suspends_copies(used_bytes, THRESHOLD));
     }
 
     #[test]
