@@ -111,6 +111,8 @@ enum Command {
     Optimize,
     /// Make a Debian package and a tarball of the three programs.
     Dist(dist::Plan),
+    /// Build the container image of the three programs, with Podman or Docker.
+    Image(dist::ImagePlan),
     /// Run the checks of .ci/run: setup, tidy, promises --check, book, lint, codegen --check, test.
     Ci(ci::Checks),
 }
@@ -128,6 +130,13 @@ fn main() -> ExitCode {
 fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
     let for_programs = |profile| setup::setup(repo, Build::programs(profile));
     let for_libraries = |profile| setup::setup(repo, Build::unmeasured(profile));
+    let for_package = |contents: &dist::Contents| {
+        if contents.builds_programs() {
+            for_programs(Profile::Release)
+        } else {
+            Ok(Machine::unchanged(repo))
+        }
+    };
 
     match command {
         Command::Run { release, flags } => {
@@ -170,10 +179,8 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
             chaos::chaos(&for_programs(Profile::of(campaign.release))?, &campaign)
         }
         Command::Optimize => optimize::optimize(&for_programs(Profile::Release)?),
-        Command::Dist(plan) if plan.builds_programs() => {
-            dist::dist(&for_programs(Profile::Release)?, &plan)
-        }
-        Command::Dist(plan) => dist::dist(&Machine::unchanged(repo), &plan),
+        Command::Dist(plan) => dist::dist(&for_package(&plan.contents)?, &plan),
+        Command::Image(plan) => dist::image(&for_package(&plan.contents)?, &plan),
         Command::Ci(checks) => ci::ci(repo, &checks),
     }
 }

@@ -3,6 +3,7 @@
 //! `package.metadata.deb` in the manifest of `tikv-server` lists the files, and cargo-deb builds
 //! the package. The tarball holds the files of the unpacked package, without the leading "usr".
 
+mod image;
 mod notices;
 
 use std::fs;
@@ -13,6 +14,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use clap::Args;
 
+pub(crate) use self::image::{ImagePlan, image};
 use crate::optimize;
 use crate::process::{ask, read, run};
 use crate::setup::{self, Machine};
@@ -27,48 +29,57 @@ const PROGRAMS: [(&str, &str); 3] = [
     ("tikv-ctl", "write-manual"),
 ];
 
-/// What to package, and where to put it.
+/// What to package.
 #[derive(Args)]
-pub(crate) struct Plan {
+pub(crate) struct Contents {
     /// Package tikv-server, pd-server and tikv-ctl from this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Where the packages go [default: dist in the target directory].
-    #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
     /// Compress less, for test packages.
     #[arg(long)]
     fast: bool,
 }
 
-impl Plan {
+impl Contents {
     /// Returns whether the command compiles the programs.
     pub(crate) fn builds_programs(&self) -> bool {
         self.programs.is_none()
     }
+
+    /// Returns the directory of the programs, after building them if none was given.
+    fn provide_programs(&self, machine: &Machine) -> anyhow::Result<PathBuf> {
+        let directory = match &self.programs {
+            Some(directory) => directory.clone(),
+            None => {
+                println!("dist: building the programs, which takes over an hour on two cores");
+                optimize::build_programs(machine, &["pd-server", "tikv-ctl"])?
+            }
+        };
+
+        fs::canonicalize(&directory)
+            .with_context(|| format!("no directory {}", directory.display()))
+    }
+}
+
+/// What to package, and where to put it.
+#[derive(Args)]
+pub(crate) struct Plan {
+    #[command(flatten)]
+    pub(crate) contents: Contents,
+    /// Where the packages go [default: dist in the target directory].
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
 }
 
 /// Builds both packages and prints their paths.
 pub(crate) fn dist(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
-    let cargo_deb = tools(machine)?;
-    let programs = match &plan.programs {
-        Some(directory) => directory.clone(),
-        None => {
-            println!("dist: building the programs, which takes over an hour on two cores");
-            optimize::build_programs(machine, &["pd-server", "tikv-ctl"])?
-        }
-    };
-    let programs = fs::canonicalize(&programs)
-        .with_context(|| format!("no directory {}", programs.display()))?;
     let default = || machine.target_directory().join("dist");
     let out = plan.out.clone().unwrap_or_else(default);
-    fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
-    let out = fs::canonicalize(out)?;
 
     let stage = Stage::new(&out)?;
-    stage.gather(machine, &programs)?;
-    let package = stage.package(machine, &cargo_deb, plan.fast)?;
-    let tarball = stage.tarball(&package, plan.fast)?;
+    let package = stage.build_package(machine, &plan.contents)?;
+    let tarball = stage.tarball(&package, plan.contents.fast)?;
+
     println!("dist: the packages are");
     for file in [stage.publish(&package)?, stage.publish(&tarball)?] {
         let megabytes = fs::metadata(&file)?.len() >> 20;
@@ -107,13 +118,22 @@ impl Drop for Stage {
 
 impl Stage {
     fn new(out: &Path) -> anyhow::Result<Stage> {
+        fs::create_dir_all(out).with_context(|| format!("failed to create {}", out.display()))?;
+        let out = fs::canonicalize(out)?;
+
         let root = out.join(format!(".stage-{}", std::process::id()));
         fs::create_dir_all(root.join("release"))
             .with_context(|| format!("cannot write to {}", out.display()))?;
-        Ok(Stage {
-            out: out.to_owned(),
-            root,
-        })
+        Ok(Stage { out, root })
+    }
+
+    /// Returns the path of the Debian package, which is alone in its directory.
+    fn build_package(&self, machine: &Machine, contents: &Contents) -> anyhow::Result<PathBuf> {
+        let cargo_deb = tools(machine)?;
+        let programs = contents.provide_programs(machine)?;
+
+        self.gather(machine, &programs)?;
+        self.package(machine, &cargo_deb, contents.fast)
     }
 
     /// Puts the programs and generated files where cargo-deb looks for assets.
