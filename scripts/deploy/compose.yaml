@@ -1,15 +1,18 @@
 # Three servers on one machine, for development. Their HTTP APIs are on the host's loopback, at the
-# ports 20280 to 20282. TiKV clients must run in a container on the same network, because they
-# connect to the names that the servers advertise.
+# ports 20280 to 20282, and the dashboard is at http://127.0.0.1:2379/dashboard/. TiKV clients must
+# run in a container on the same network, because they connect to the names that the servers
+# advertise.
 
 name: tikv
 
 x-server: &server
   image: tikv-server:0.1.0
-  # No registry has this image: build it from the Containerfile.
+  # No registry has this image: build it with `cargo xtask image`.
   pull_policy: never
   restart: unless-stopped
   read_only: true
+  # For CPU and heap profiles.
+  tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   # Each server sizes its caches by this limit. Without it, each would plan for the whole machine.
@@ -36,7 +39,7 @@ services:
       - --advertise-status-addr=kv-0:20180
       - --advertise-pd-addr=kv-0:2379
       - --advertise-pd-peer-addr=kv-0:2380
-    ports: ["127.0.0.1:20280:20280"]
+    ports: ["127.0.0.1:20280:20280", "127.0.0.1:2379:2379"]
     volumes: ["kv-0:/var/lib/tikv"]
 
   kv-1:

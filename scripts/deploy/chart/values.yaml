@@ -1,7 +1,7 @@
 # docs/operate/kubernetes.md is the manual of this chart.
 
 image:
-  # Build the image from the Containerfile, and push it to a registry of your own.
+  # Build the image with `cargo xtask image`, and push it to a registry of your own.
   repository: tikv-server
   # Empty means the appVersion of the chart.
   tag: ""
@@ -40,6 +40,9 @@ spread:
   # the installation. Kubernetes must copy the zone label to pods (PodTopologyLabelsAdmission).
   zoneLabels: false
 
+# IPv4 or IPv6: the addresses at which the servers listen, and that their names resolve to.
+ipFamily: IPv4
+
 api:
   # Further host names of the HTTP API, beside those of its Service. Only without TLS.
   allowedHosts: []
@@ -74,13 +77,84 @@ backup:
   # Further flags of `tikv-ctl backup`, such as --rate-limit=50MiB.
   extraArgs: []
 
-# An existing ServiceAccount for the servers and the backups, for example with a cloud identity.
+# A log backup, for a restore to any point in time. A Job from the CronJob RELEASE-log starts it.
+logBackup:
+  # The name of its prefix below url, or of its directory on claimName. It turns this table on.
+  name: ""
+  # These are as for a backup. Every server mounts the claim, so it must be ReadWriteMany.
+  url: ""
+  credentialsSecretName: ""
+  claimName: ""
+  keySecretName: ""
+  # How far back a restore can go, such as 7d. Empty keeps everything.
+  retention: ""
+  # Further flags of `tikv-ctl log start`.
+  extraArgs: []
+
+# What a Job from the CronJob RELEASE-restore restores. Nothing runs until you create that Job.
+restore:
+  # A full backup and its incremental ones, or a log, by their names below url or on claimName.
+  names: []
+  # For a log: a time such as 2027-03-01T14:30:00Z, or latest.
+  toTime: ""
+  # These are as for a backup.
+  url: ""
+  credentialsSecretName: ""
+  claimName: ""
+  keySecretName: ""
+  # Further flags of `tikv-ctl restore`, such as --overwrite.
+  extraArgs: []
+
+# These apply to all Jobs.
+jobs:
+  # A Job fails after this time, also if its pod is pending. Raise it for very large backups.
+  deadlineSeconds: 82800
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+
+networkPolicy:
+  # Admits only the pods of this release, and the sources below, to the servers.
+  enabled: false
+  # Sources for the HTTP API, PD and the stores, such as [{podSelector: {matchLabels: {app: shop}}}].
+  clients: []
+  # Sources for the status port, which has the metrics.
+  monitors: []
+
+podMonitor:
+  # Has the Prometheus Operator scrape the servers.
+  enabled: false
+  interval: 10s
+  # The labels by which your Prometheus selects its PodMonitors.
+  labels: {}
+
+updateStrategy:
+  # OnDelete replaces a pod only when you delete it.
+  type: RollingUpdate
+  # A rolling update leaves the pods with a lower number as they are.
+  partition: 0
+
+user:
+  # Leaves the ids of the user and the group to the cluster, as OpenShift requires. Otherwise they
+  # are 10001.
+  assignedByCluster: false
+
+# Further labels of all objects and pods.
+labels: {}
+
+# An existing ServiceAccount for the servers and the Jobs, for example with a cloud identity.
 serviceAccountName: ""
+# An existing PriorityClass for the servers and the Jobs.
+priorityClassName: ""
 
 # These apply to the pods of the servers.
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 
 # Between the start of a pod's deletion and SIGKILL. It must cover a pause of 5 s and twice
 # server.graceful-shutdown-timeout.

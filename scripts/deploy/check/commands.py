@@ -1,8 +1,12 @@
 """Runs programs and waits for conditions. Every failure of the check is a `CheckFailed`."""
 
+import os
 import shlex
+import signal
 import subprocess
+import threading
 import time
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 
@@ -49,6 +53,26 @@ def run(*command: str | Path, stdin: str = "") -> str:
         f"{command_line} exited with {result.returncode}:\n{result.stdout}{result.stderr}",
     )
     return result.stdout
+
+
+def spawn_daemon(program: str, *flags: str) -> None:
+    """Starts a program that ends with the check's PID namespace."""
+    with open(f"logs/{program}.log", "wb") as log:
+        subprocess.Popen([program, *flags], stdout=log, stderr=log)
+
+
+def start_thread(work: Callable[[], None]) -> None:
+    """Runs `work` in the background. If it raises, the main thread is interrupted."""
+
+    def work_or_interrupt() -> None:
+        try:
+            work()
+        except Exception as error:
+            traceback.print_exc()
+            report(f"FAILED: {error}")
+            os.kill(os.getpid(), signal.SIGINT)
+
+    threading.Thread(target=work_or_interrupt, daemon=True).start()
 
 
 def wait_until(description: str, condition: Callable[[], object]) -> None:

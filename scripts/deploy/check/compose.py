@@ -1,63 +1,110 @@
-"""Validates the Compose file, and runs its commands and health checks in sandboxes."""
+"""Runs the Compose file with the real Compose, on Podman's Docker API."""
 
 import json
 import os
 import re
+import subprocess
+import threading
+from pathlib import Path
 
-from commands import DEPLOY_DIRECTORY, report, require, retry, run
-from control_plane import Object
-from sandbox import Sandbox, User
+import manual
+import podman
+from commands import (
+    DEPLOY_DIRECTORY,
+    report,
+    require,
+    retry,
+    run,
+    spawn_daemon,
+    start_thread,
+    try_run,
+    wait_until,
+)
 
+README = DEPLOY_DIRECTORY.parent.parent / "README.md"
+COMPOSE = ["docker-compose", "--file", "scripts/deploy/compose.yaml"]
+SOCKET = Path("/run/podman.sock")
 
-def image_setting(pattern: str) -> re.Match[str]:
-    """Finds an instruction of the Containerfile, from which the services inherit."""
-    containerfile = (DEPLOY_DIRECTORY / "Containerfile").read_text()
-    [instruction] = re.finditer(pattern, containerfile, re.MULTILINE)
-    return instruction
+IMAGE_USER_ID = 10001
+MEMORY_LIMIT_BYTES = 2 << 30
+API_PORTS = [20280, 20281, 20282]
+HEALTH_CHECK_SECONDS = 2
 
-
-def create_sandbox(name: str, service: Object) -> Sandbox:
-    ids = image_setting(r"^USER (\d+):(\d+)$")
-    user = User(int(ids[1]), int(ids[2]))
-    sandbox = Sandbox(f"compose-{name}", user)
-
-    # A new named volume has the owner of that directory in the image.
-    for volume in service["volumes"]:
-        directory = sandbox.path(volume["target"])
-        directory.mkdir(parents=True)
-        os.chown(directory, user.uid, user.gid)
-
-    return sandbox
+# A command of the README that calls the HTTP API, and the output below it.
+CURL_EXAMPLE = re.compile(r"^\$ (curl .+)\n((?:[^$`].*\n)+)", re.MULTILINE)
+# The README's placeholder for a part of the output that varies.
+ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
 
 
 def check() -> None:
-    file = DEPLOY_DIRECTORY / "compose.yaml"
-    project = json.loads(run("docker-compose", "--file", file, "config", "--format=json"))
-    services = project["services"]
-    entrypoint = json.loads(image_setting(r"^ENTRYPOINT (.+)$")[1])
+    spawn_daemon("podman", "system", "service", "--time=0", f"unix://{SOCKET}")
+    wait_until("Podman serves the Docker API", SOCKET.exists)
+    os.environ["DOCKER_HOST"] = f"unix://{SOCKET}"
 
-    sandboxes = {name: create_sandbox(name, service) for name, service in services.items()}
-    addresses = {name: sandbox.address for name, sandbox in sandboxes.items()}
+    is_done = threading.Event()
+    start_thread(lambda: run_health_checks(is_done))
 
-    servers = []
-    for name, sandbox in sandboxes.items():
-        sandbox.set_names(addresses)
-        servers.append(sandbox.spawn(entrypoint + services[name]["command"], {}))
+    follow_manual()
+    for container in containers():
+        podman.require_confinement(container, IMAGE_USER_ID, MEMORY_LIMIT_BYTES)
+    report("compose: three confined servers are healthy")
 
-    for name, sandbox in sandboxes.items():
-        _form, *health_check = services[name]["healthcheck"]["test"]
-        retry(*sandbox.wrap(health_check, {}))
-    retry(*sandboxes["kv-0"].wrap(["tikv-ctl", "status"], {}))
+    run_readme_examples()
+    page = run("curl", "--fail", "http://127.0.0.1:2379/dashboard/")
+    require("<html" in page, "the dashboard is not published")
 
-    def greeting_url(name: str) -> str:
-        [port] = services[name]["ports"]
-        return f"http://{addresses[name]}:{port['target']}/v1/kv/greeting"
+    profile = "http://127.0.0.1:20180/debug/pprof/profile?seconds=1"
+    run(*COMPOSE, "exec", "kv-0", "curl", "--fail", "--output", "/dev/null", profile)
 
-    run("curl", "--fail", "-X", "PUT", greeting_url("kv-0"), "-d", "hello")
-    for name in services:
-        require(run("curl", "--fail", greeting_url(name)) == "hello", f"{name} lacks the value")
+    first_containers = containers()
+    run(*COMPOSE, "down")
+    run(*COMPOSE, "up", "--wait")
+    require(first_containers.isdisjoint(containers()), "`down` has kept a container")
 
-    for server in servers:
-        server.kill()
-        server.wait()
-    report(f"compose: {len(services)} servers are healthy, and share their keys")
+    for port in API_PORTS:
+        value = run("curl", "--fail", f"http://127.0.0.1:{port}/v1/kv/greeting")
+        require(value == "hello", f"after `down` and `up`, port {port} returns {value!r}")
+    report("compose: the README's examples work, and the data outlives `down`")
+
+    is_done.set()
+    run(*COMPOSE, "down", "--volumes")
+
+
+def containers() -> set[str]:
+    return {container["Id"] for container in json.loads(run("podman", "ps", "--format=json"))}
+
+
+def run_health_checks(is_done: threading.Event) -> None:
+    """Podman leaves the schedule of health checks to systemd."""
+    while not is_done.wait(HEALTH_CHECK_SECONDS):
+        for container in try_run("podman", "ps", "--quiet").stdout.split():
+            try_run("podman", "healthcheck", "run", container)
+
+
+def follow_manual() -> None:
+    for command in manual.commands_under("Compose"):
+        match command:
+            case ["docker", "compose", *arguments] if arguments[-1] == "status":
+                # The servers of a new cluster may be ready before each region has all its replicas.
+                retry("docker-compose", *arguments)
+            case ["docker", "compose", *arguments]:
+                run("docker-compose", *arguments)
+            case _:
+                run(*command)
+
+
+def run_readme_examples() -> None:
+    examples = CURL_EXAMPLE.findall(README.read_text())
+    require(examples, "the README has no example with curl")
+
+    for command_line, documented in examples:
+        # A watch does not end, so only as many lines are read as the README shows.
+        bounded = f"exec {command_line} --silent --max-time 30"
+        with subprocess.Popen(["sh", "-c", bounded], stdout=subprocess.PIPE, text=True) as curl:
+            assert curl.stdout is not None
+            lines = [curl.stdout.readline() for _ in documented.splitlines()]
+            curl.terminate()
+
+        printed = "".join(lines).strip()
+        pattern = re.escape(documented.strip()).replace(ELLIPSIS, ".+")
+        require(re.fullmatch(pattern, printed), f"{command_line} prints {printed!r}")

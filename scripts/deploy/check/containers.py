@@ -1,10 +1,12 @@
-"""Interprets the specification of a container: its variables, its command and its probes."""
+"""Interprets the specification of a container: its flags for Podman, and its probes."""
 
 import http.client
+import json
 import re
 import ssl
 import time
 from http import HTTPStatus
+from pathlib import Path
 
 from commands import require
 from control_plane import Object
@@ -12,21 +14,27 @@ from control_plane import Object
 LABEL_FIELD = re.compile(r"metadata\.labels\['(.+)'\]")
 VARIABLE_REFERENCE = re.compile(r"\$\((\w+)\)")
 
+MEMORY_UNITS = {"Mi": 1 << 20, "Gi": 1 << 30}
+
 
 def environment_of(pod: Object, container: Object) -> dict[str, str]:
     require("envFrom" not in container, "the check does not support envFrom")
     environment = {}
 
     for variable in container.get("env", []):
-        field_path = variable["valueFrom"]["fieldRef"]["fieldPath"]
-
-        if label := LABEL_FIELD.fullmatch(field_path):
-            value = pod["metadata"]["labels"].get(label[1], "")
-        else:
-            value = pod["metadata"][field_path.removeprefix("metadata.")]
-        environment[variable["name"]] = value
+        environment[variable["name"]] = value_of(pod, variable)
 
     return environment
+
+
+def value_of(pod: Object, variable: Object) -> str:
+    if "value" in variable:
+        return str(variable["value"])
+
+    field_path = variable["valueFrom"]["fieldRef"]["fieldPath"]
+    if label := LABEL_FIELD.fullmatch(field_path):
+        return str(pod["metadata"]["labels"].get(label[1], ""))
+    return str(pod["metadata"][field_path.removeprefix("metadata.")])
 
 
 def command_of(container: Object, environment: dict[str, str]) -> list[str]:
@@ -37,6 +45,53 @@ def command_of(container: Object, environment: dict[str, str]) -> list[str]:
 
     words = container["command"] + container.get("args", [])
     return [VARIABLE_REFERENCE.sub(expand, word) for word in words]
+
+
+def confinement_flags(pod: Object, container: Object) -> list[str]:
+    """Translates the security contexts and the limits. What they omit is left unconfined."""
+    pod_security = pod["spec"]["securityContext"]
+    security = container["securityContext"]
+
+    flags = [
+        f"--user={pod_security['runAsUser']}:{pod_security['runAsGroup']}",
+        f"--group-add={pod_security['fsGroup']}",
+        # Unlike Kubernetes, Podman would add the user to /etc/passwd, and mount a /tmp.
+        "--passwd=false",
+        "--read-only-tmpfs=false",
+    ]
+    flags += [f"--cap-drop={name}" for name in security.get("capabilities", {}).get("drop", [])]
+
+    if security.get("readOnlyRootFilesystem"):
+        flags.append("--read-only")
+    if not security.get("allowPrivilegeEscalation", True):
+        flags.append("--security-opt=no-new-privileges")
+    if "seccompProfile" not in pod_security:
+        flags.append("--security-opt=seccomp=unconfined")
+
+    limits = dict(container.get("resources", {}).get("limits", {}))
+    if memory := limits.pop("memory", None):
+        number, unit = memory[:-2], memory[-2:]
+        flags.append(f"--memory={int(number) * MEMORY_UNITS[unit]}")
+    if cpus := limits.pop("cpu", None):
+        flags.append(f"--cpus={cpus}")
+    require(not limits, f"the check does not support the limits {limits}")
+
+    return flags
+
+
+def run_arguments(pod: Object, container: Object, volumes: dict[str, Path]) -> list[str]:
+    """Returns the end of a `podman run` for the container, from its flags to its arguments."""
+    flags = confinement_flags(pod, container)
+
+    for mount in container.get("volumeMounts", []):
+        access = "ro" if mount.get("readOnly") else "rw"
+        flags.append(f"--volume={volumes[mount['name']]}:{mount['mountPath']}:{access}")
+
+    environment = environment_of(pod, container)
+    flags += [f"--env={name}={value}" for name, value in environment.items()]
+
+    program, *arguments = command_of(container, environment)
+    return [*flags, f"--entrypoint={json.dumps([program])}", container["image"], *arguments]
 
 
 class Probe:

@@ -4,14 +4,13 @@ import json
 import os
 import secrets
 import ssl
-import subprocess
 import urllib.error
 import urllib.request
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from commands import TIMEOUT_SECONDS, report, run, wait_until
+from commands import TIMEOUT_SECONDS, report, run, spawn_daemon, wait_until
 from sandbox import BRIDGE_ADDRESS
 
 # An object of the Kubernetes API.
@@ -41,12 +40,6 @@ CONTROLLERS = [
 ]
 
 
-def spawn(program: str, *flags: str) -> None:
-    """Starts a daemon, which ends with the check's PID namespace."""
-    with open(f"logs/{program}.log", "wb") as log:
-        subprocess.Popen([program, *flags], stdout=log, stderr=log)
-
-
 class ControlPlane:
     def __init__(self, token: str) -> None:
         self._token = token
@@ -60,14 +53,14 @@ class ControlPlane:
         (DIRECTORY / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
         run("openssl", "genrsa", "-out", DIRECTORY / "accounts.key", "2048")
 
-        spawn(
+        spawn_daemon(
             "etcd",
             f"--data-dir={DIRECTORY}/etcd",
             f"--listen-client-urls={ETCD_URL}",
             f"--advertise-client-urls={ETCD_URL}",
             "--unsafe-no-fsync",
         )
-        spawn(
+        spawn_daemon(
             "kube-apiserver",
             f"--etcd-servers={ETCD_URL}",
             "--bind-address=127.0.0.1",
@@ -77,7 +70,7 @@ class ControlPlane:
             f"--service-account-key-file={DIRECTORY}/accounts.key",
             f"--service-account-signing-key-file={DIRECTORY}/accounts.key",
             f"--service-account-issuer={API_URL}",
-            "--service-cluster-ip-range=10.96.0.0/24",
+            "--service-cluster-ip-range=10.96.0.0/24,fd00:96::/112",
             "--feature-gates=PodTopologyLabelsAdmission=true",
             # Only a node controller would remove the taint of a new node.
             "--disable-admission-plugins=TaintNodesByCondition",
@@ -105,8 +98,8 @@ class ControlPlane:
 
     def start_controllers(self) -> None:
         flags = [f"--kubeconfig={KUBECONFIG}", "--leader-elect=false", "--secure-port=0"]
-        spawn("kube-scheduler", *flags)
-        spawn(
+        spawn_daemon("kube-scheduler", *flags)
+        spawn_daemon(
             "kube-controller-manager",
             *flags,
             f"--controllers={','.join(CONTROLLERS)}",

@@ -1,35 +1,18 @@
 """Stands in for the kubelets of all nodes: runs each pod that the scheduler has placed."""
 
-import os
-import threading
 import time
-import traceback
-from collections.abc import Callable
 
 import volumes
-from commands import POLL_SECONDS, report
+from commands import POLL_SECONDS, start_thread
 from control_plane import NAMESPACE_PATH, ControlPlane
 from pod import Pod
+from sandbox import IpFamily
 from services import Services
 
 ZONE_LABEL = "topology.kubernetes.io/zone"
 
 # Zone a has most of the nodes, so that a scheduler that ignored zones would prefer it.
 NODE_ZONES = ["a", "a", "a", "a", "a", "b", "b", "c", "c"]
-
-
-def start_thread(work: Callable[[], None]) -> None:
-    """Runs `work` in the background. If it raises, the whole check ends at once."""
-
-    def work_or_exit() -> None:
-        try:
-            work()
-        except Exception as error:
-            traceback.print_exc()
-            report(f"FAILED: {error}")
-            os._exit(1)
-
-    threading.Thread(target=work_or_exit, daemon=True).start()
 
 
 class Kubelet:
@@ -39,6 +22,12 @@ class Kubelet:
 
         # The names of pods that must not start yet, as if their nodes still pulled the image.
         self.held: set[str] = set()
+
+        # The names of pods whose servers are expected to exit.
+        self.restartable: set[str] = set()
+
+        # New pods get an address of this family only.
+        self.ip_family = IpFamily.V4
 
         # The pods that have started and still exist, by name. Replaced as a whole at each change.
         self.pods: dict[str, Pod] = {}
@@ -83,13 +72,14 @@ class Kubelet:
                 if not is_scheduled or metadata["name"] in self.held:
                     continue
 
-                pod = Pod(self.control_plane, manifest)
+                pod = Pod(self.control_plane, manifest, self.ip_family)
                 pod.sandbox.set_names(self.services.pod_names())
                 self._pods_by_uid[metadata["uid"]] = pod
                 start_thread(pod.run)
 
             if "deletionTimestamp" in metadata:
                 pod.deletion_requested.set()
+            pod.may_restart = pod.name in self.restartable
             pods[pod.name] = pod
 
         self.pods = pods

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from urllib.parse import urlencode
 
-from commands import report, require, wait_until
-from kubelet import start_thread
+from commands import report, require, start_thread, wait_until
 from services import Services
 
 SERVICE = "kv"
@@ -122,11 +121,15 @@ class Load:
         report(f"{phase}: {acknowledged} writes acknowledged, failed: {dict(failures) or 'none'}")
         return failures
 
+    def acknowledged(self) -> dict[str, str]:
+        with self._lock:
+            return dict(self._acknowledged)
+
     def stop_and_read_back(self) -> None:
         self._stopped.set()
-        with self._lock:
-            acknowledged = dict(self._acknowledged)
+        self.read_back(self.acknowledged())
 
+    def read_back(self, acknowledged: dict[str, str]) -> None:
         stored = self._client.list_all(self.PREFIX)
         lost = [key for key, value in acknowledged.items() if stored.get(key) != value]
         require(not lost, f"{len(lost)} acknowledged writes are lost, such as {lost[:5]}")

@@ -1,4 +1,4 @@
-"""Checks the chart and the Compose file without a container engine.
+"""Checks the chart and the Compose file, with the servers in containers of the image.
 
 docs/internals/outside-programs.md says what the check covers. This file finds the programs, and
 then runs itself again in new network, mount and PID namespaces. So no server can be reached from
@@ -17,16 +17,17 @@ from pathlib import Path
 
 import compose
 import manifests
+import podman
 import scenarios
-from commands import DEPLOY_DIRECTORY, CheckFailed, report, run
+from commands import DEPLOY_DIRECTORY, CheckFailed, report, run, try_run
 from control_plane import ControlPlane
 from kubelet import Kubelet
-from sandbox import PROGRAMS_DIRECTORY, ROOTS_DIRECTORY, create_bridge
+from sandbox import create_bridge
 from volumes import VOLUMES_DIRECTORY
 
 SERVER_PROGRAMS = ["tikv-server", "tikv-ctl"]
 OUTSIDE_PROGRAMS = [
-    "chroot",
+    "catatonit",
     "curl",
     "docker-compose",
     "etcd",
@@ -36,13 +37,14 @@ OUTSIDE_PROGRAMS = [
     "kube-controller-manager",
     "kube-scheduler",
     "kubectl",
-    "nsenter",
     "openssl",
+    "podman",
+    "runc",
     "setpriv",
     "unshare",
 ]
 
-PARTS = ["manifests", "compose", "plain", "secure"]
+PARTS = ["manifests", "compose", *scenarios.BY_NAME]
 
 # The exit code by which Automake and Meson recognize a skipped test.
 SKIPPED = 77
@@ -61,30 +63,40 @@ def parse_flags() -> argparse.Namespace:
     parser.add_argument(
         "--only", action="append", choices=PARTS, help="run this part only; may be repeated"
     )
+    parser.add_argument(
+        "--image", default=podman.IMAGE, help="the image in Podman to check; default: %(default)s"
+    )
     parser.add_argument("--logs", type=Path, metavar="DIR", help="copy all logs to this directory")
     parser.add_argument("--isolated-in", type=Path, help=argparse.SUPPRESS)
     return parser.parse_args()
 
 
-def missing_prerequisites() -> list[str]:
+def missing_prerequisites(image: str) -> list[str]:
     programs = SERVER_PROGRAMS + OUTSIDE_PROGRAMS
     missing = [program for program in programs if shutil.which(program) is None]
 
     if os.geteuid() != 0:
         missing.append("root, to create namespaces")
+
+    if not missing and try_run("podman", "image", "exists", image).returncode != 0:
+        missing.append(f"the image {image}, which `cargo xtask image` builds")
     return missing
 
 
-def run_isolated(kept_logs: Path | None) -> int:
+def run_isolated(image: str, kept_logs: Path | None) -> int:
     """Runs this program again in new namespaces, and returns its exit code."""
     # Unwinds like Ctrl-C, so that the work directory is removed.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     with tempfile.TemporaryDirectory(prefix="tikv-deploy-") as work_directory:
+        run("podman", "save", f"--output={work_directory / podman.IMAGE_ARCHIVE}", image)
+
         die_with_parent = ["setpriv", "--pdeathsig=KILL"]
         unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+        # Podman's helpers are orphans, which the first process of the namespace must reap.
+        init = ["catatonit", "--"]
         this_program = [sys.executable, *sys.argv, "--isolated-in", work_directory]
-        child = subprocess.Popen(die_with_parent + unshare + this_program)
+        child = subprocess.Popen(die_with_parent + unshare + init + this_program)
 
         try:
             return child.wait()
@@ -103,11 +115,6 @@ def prepare_work_directory(work_directory: Path) -> None:
     Path("logs").mkdir()
     Path("scripts").symlink_to(DEPLOY_DIRECTORY.parent)
 
-    # Copies, because the user of the pods may have no access to a build directory.
-    PROGRAMS_DIRECTORY.mkdir()
-    for program in SERVER_PROGRAMS:
-        shutil.copy(str(shutil.which(program)), PROGRAMS_DIRECTORY)
-
     # Nothing of the user's configuration applies: no cluster, plugin or proxy.
     search_path = os.environ["PATH"]
     os.environ.clear()
@@ -116,14 +123,15 @@ def prepare_work_directory(work_directory: Path) -> None:
 
 
 def run_parts(parts: list[str]) -> None:
-    # `ip netns` keeps its files in /run.
+    # `ip netns` and Podman keep their state in /run.
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
     create_bridge()
+    podman.set_up()
 
     # The servers keep their data in memory. On the machine's disk, `tikv-ctl status` would report a
     # problem whenever that is more than 80 % full.
-    for directory in [ROOTS_DIRECTORY, VOLUMES_DIRECTORY]:
-        directory.mkdir()
+    for directory in [podman.VOLUMES_DIRECTORY, VOLUMES_DIRECTORY]:
+        directory.mkdir(exist_ok=True)
         run("mount", "-t", "tmpfs", "-o", "size=8g", "tmpfs", directory)
 
     if "compose" in parts:
@@ -134,15 +142,14 @@ def run_parts(parts: list[str]) -> None:
     control_plane = ControlPlane.start()
     if "manifests" in parts:
         manifests.check()
-    if "plain" not in parts and "secure" not in parts:
+    if scenarios.BY_NAME.keys().isdisjoint(parts):
         return
 
     control_plane.start_controllers()
     kubelet = Kubelet.start(control_plane)
-    if "plain" in parts:
-        scenarios.check_plain(kubelet)
-    if "secure" in parts:
-        scenarios.check_secure(kubelet)
+    for name, scenario in scenarios.BY_NAME.items():
+        if name in parts:
+            scenario(kubelet)
 
 
 def main() -> int:
@@ -153,10 +160,13 @@ def main() -> int:
         directories = [str(directory.resolve()) for directory in flags.path]
         os.environ["PATH"] = os.pathsep.join([*directories, os.environ["PATH"]])
 
-        if missing := missing_prerequisites():
+        if missing := missing_prerequisites(flags.image):
             print(f"SKIPPED: the check needs {', '.join(missing)}")
             return SKIPPED
-        return run_isolated(flags.logs)
+        return run_isolated(flags.image, flags.logs)
+
+    # A shell that starts the check in the background has it ignore this signal.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
     prepare_work_directory(flags.isolated_in)
     try:
@@ -164,6 +174,10 @@ def main() -> int:
     except (CheckFailed, subprocess.TimeoutExpired) as failure:
         report(f"FAILED: {failure}")
         return 1
+    except KeyboardInterrupt:
+        return 1
+    finally:
+        podman.remove_containers()
 
     report(f"passed: {', '.join(parts)}")
     return 0

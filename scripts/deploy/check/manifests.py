@@ -26,15 +26,32 @@ OTHER_VALUES = [
     "config.security.encryption.data-encryption-method=plaintext",
     "encryption.masterKey=next.key",
     "encryption.secretName=keys",
+    "config.log.level=null",
+    r"config.server.labels.example\.com/rack=r1",
+    "enabled=true",
+    "extraEnv[0].name=TZ,extraEnv[0].value=UTC",
+    "extraVolumes[0].name=extra,extraVolumes[0].configMap.name=extra",
+    "extraVolumeMounts[0].name=extra,extraVolumeMounts[0].mountPath=/extra",
     "image.pullSecrets={registry}",
+    "ipFamily=IPv6",
+    "jobs.nodeSelector.disk=hdd,jobs.tolerations[0].operator=Exists",
+    "labels.team=storage",
+    "logBackup.name=log,logBackup.url=s3://b,logBackup.credentialsSecretName=s3",
+    "networkPolicy.enabled=true",
+    "networkPolicy.clients[0].podSelector.matchLabels.app=shop",
+    "networkPolicy.monitors[0].namespaceSelector.matchLabels.name=monitoring",
     "nodeSelector.disk=ssd",
     "podAnnotations.example=a",
+    "priorityClassName=databases",
+    "restore.names={monday,tuesday},restore.url=s3://b?region=r",
     "serviceAccountName=kv",
     "spread.nodes=preferred",
     "spread.zoneLabels=true",
     "spread.zones=required",
     "storage.className=local",
     "tolerations[0].operator=Exists",
+    "updateStrategy.partition=2",
+    "user.assignedByCluster=true",
 ]
 
 # Wrong values, and a part of the error for each.
@@ -50,6 +67,15 @@ REJECTED = {
     "backup.schedule=@daily,backup.claimName=backups,backup.url=s3://b": "exactly one of",
     "backup.schedule=@daily,backup.url=/backups": "url",
     "backup.schedule=@daily,backup.claimName=c,backup.credentialsSecretName=s3": "no effect",
+    "logBackup.claimName=backups": "no effect without logBackup.name",
+    "logBackup.name=log": "exactly one of",
+    "restore.toTime=latest": "no effect without restore.names",
+    "networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": "no effect without networkPolicy.enabled",
+    "networkPolicy.enabled=true,podMonitor.enabled=true": "admits Prometheus",
+    "podMonitor.labels.release=prometheus": "no effect without podMonitor.enabled",
+    "updateStrategy.type=OnDelete,updateStrategy.partition=1": "no effect with OnDelete",
+    r"labels.app\.kubernetes\.io/name=kv": "set by the chart",
+    "enabled=false": "parent chart",
     "config.storage.data-dir=/data": "set by the chart",
     "spread.zoneLabels=true,config.server.labels.rack=r1": "set by the chart",
 }
@@ -75,7 +101,36 @@ def check() -> None:
         require(result.returncode != 0, f"the chart accepts {values}")
         require(expected_error in result.stderr, f"{values} fails otherwise: {result.stderr}")
 
+    check_notes()
+    check_pod_monitor()
+
     report(f"manifests: {len(accepted)} sets of values are valid, {len(REJECTED)} are rejected")
+
+
+def check_notes() -> None:
+    exposed = "api.serviceType=LoadBalancer"
+    expected_warnings = {"": False, exposed: True, f"{exposed},tls.secretName=tls": False}
+
+    for values, is_expected in expected_warnings.items():
+        notes = run("helm", "install", "kv", CHART, "--dry-run=client", "--set", values)
+        require(("WARNING" in notes) == is_expected, f"wrong warnings with {values or 'defaults'}")
+
+
+def check_pod_monitor() -> None:
+    """The API server does not know this kind, so only what the alert rules rely on is checked."""
+    values = "podMonitor.enabled=true,podMonitor.labels.release=prometheus,tls.secretName=tls"
+    only_monitor = "--show-only=templates/pod-monitor.yaml"
+    rendered = run("helm", "template", "kv", CHART, "--set", values, only_monitor)
+
+    to_json = ["kubectl", "annotate", "--local", "--output=json", "--filename=-", "checked=true"]
+    monitor = json.loads(run(*to_json, stdin=rendered))
+    require(monitor["metadata"]["labels"]["release"] == "prometheus", "a label is missing")
+
+    [endpoint] = monitor["spec"]["podMetricsEndpoints"]
+    labels = {rule["targetLabel"]: rule.get("replacement") for rule in endpoint["relabelings"]}
+    require(labels["job"] == "tikv", f"the PodMonitor sets the labels {labels}")
+    require(labels["cluster"] == "default/kv", f"the PodMonitor sets the labels {labels}")
+    require(endpoint["scheme"] == "https", "the PodMonitor does not use TLS")
 
 
 def check_server_config(values: str) -> None:

@@ -26,7 +26,7 @@ def execute(kubelet: Kubelet, command: list[str]) -> str:
     match command:
         case ["kubectl", "exec", pod_name, "--", *inner_command]:
             # The API server would forward this to a kubelet.
-            return run(*kubelet.pods[pod_name].sandbox.wrap(inner_command, {}))
+            return run(*kubelet.pods[pod_name].exec_command(inner_command))
         case _:
             return run(*command)
 

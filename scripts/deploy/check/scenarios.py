@@ -2,24 +2,35 @@
 
 import json
 import ssl
-import time
 from collections import Counter
 from http import HTTPStatus
 
+import backups
 import manual
+import podman
 import volumes
-from commands import CHART, report, require, retry, run, try_run, wait_until
+from commands import CHART, report, require, run, try_run, wait_until
 from control_plane import NAMESPACE_PATH
 from kubelet import ZONE_LABEL, Kubelet
 from load import SERVICE, SERVICE_HOST, ApiClient, Load
 from pod import Pod
-from services import DNS_DELAY_SECONDS
+from release import (
+    ctl,
+    end_orderly_phase,
+    install,
+    require_new_pods,
+    require_same_pods,
+    server_pods,
+    uninstall,
+    wait_until_healthy,
+)
+from sandbox import IpFamily
 
-CTL = "/etc/tikv/ctl"
+# The chart's defaults.
+USER_ID = 10001
+MEMORY_LIMIT_BYTES = 4 << 30
 
-# Servers that are starved of CPU lose their leaders, whatever the chart does. The check reports
-# these failures, and tolerates them.
-FAILURES_OF_A_BUSY_MACHINE = {"status 503", "status 504", "TimeoutError"}
+SERVERS = "app.kubernetes.io/component=server"
 
 
 def check_plain(kubelet: Kubelet) -> None:
@@ -29,6 +40,7 @@ def check_plain(kubelet: Kubelet) -> None:
     load = Load(client)
     end_orderly_phase(load, "plain: installed")
 
+    check_containers(kubelet)
     check_host_names(client)
     require(has_plaintext(kubelet, "data-kv-0"), "the search for plaintext finds none")
 
@@ -39,11 +51,24 @@ def check_plain(kubelet: Kubelet) -> None:
     load.end_phase("plain: restarted all servers at once")
 
     load.stop_and_read_back()
-    manual.follow(kubelet, "Uninstalling")
+    uninstall(kubelet)
+
+
+def check_ipv6(kubelet: Kubelet) -> None:
+    """Pods without an IPv4 address."""
+    kubelet.ip_family = IpFamily.V6
+    install(kubelet, "Installing", start_order=[], further_flags=["--set", "ipFamily=IPv6"])
+
+    load = Load(ApiClient(kubelet.services))
+    end_orderly_phase(load, "ipv6: installed")
+
+    load.stop_and_read_back()
+    uninstall(kubelet)
+    kubelet.ip_family = IpFamily.V4
 
 
 def check_secure(kubelet: Kubelet) -> None:
-    """TLS, the master key and zones: an update, an eviction, scaling and a backup."""
+    """TLS, the master key and zones: an update, an eviction, scaling, a lost volume and backups."""
     install(
         kubelet,
         "TLS and the master key",
@@ -63,56 +88,46 @@ def check_secure(kubelet: Kubelet) -> None:
     evict(kubelet)
     end_orderly_phase(load, "secure: evicted a pod")
 
-    first_pods = kubelet.pods
+    first_pods = server_pods(kubelet)
     scale_up(kubelet)
+    require_same_pods(kubelet, first_pods)
     end_orderly_phase(load, "secure: grew to five")
 
+    replace_volume(kubelet)
+    end_orderly_phase(load, "secure: replaced a volume")
+
+    first_pods = {name: kubelet.pods[name] for name in first_pods}
     manual.follow(kubelet, "Scaling down")
     wait_until_healthy(kubelet, servers=3)
     end_orderly_phase(load, "secure: shrank to three")
 
-    back_up(kubelet)
+    before_backup = load.acknowledged()
+    backups.back_up(kubelet)
     end_orderly_phase(load, "secure: backed up")
     require_same_pods(kubelet, first_pods)
+
+    backups.start_log(kubelet)
+    end_orderly_phase(load, "secure: started the log")
 
     load.stop_and_read_back()
     for claim_name in ["data-kv-0", "data-kv-1", "data-kv-2"]:
         require(not has_plaintext(kubelet, claim_name), f"{claim_name} has a value in plaintext")
 
-
-def install(
-    kubelet: Kubelet, heading: str, start_order: list[str], further_flags: list[str]
-) -> None:
-    kubelet.held = set(start_order)
-
-    for command in manual.commands_under(heading):
-        if command[:2] == ["helm", "install"]:
-            run(*command, *further_flags)
-            start_in_order(kubelet, start_order)
-        elif command[-2:] == [CTL, "status"]:
-            # The pods of a new cluster may be ready before each region has all its replicas.
-            wait_until_healthy(kubelet, servers=3)
-            manual.execute(kubelet, command)
-        else:
-            manual.execute(kubelet, command)
-
-    wait_until_healthy(kubelet, servers=3)
+    backups.wait_for_log(kubelet)
+    backups.restore(kubelet, load, before_backup)
+    report("secure: restored the backup and the log into a new cluster")
 
 
-def start_in_order(kubelet: Kubelet, pod_names: list[str]) -> None:
-    """Starts each server after the one before it has passed its startup probe, even alone."""
-    for name in pod_names:
-        start_held_pod(kubelet, name)
-        time.sleep(DNS_DELAY_SECONDS)
-
-        if name == pod_names[0]:
-            require(not kubelet.pods[name].is_ready, f"{name} is ready without a quorum")
+BY_NAME = {"plain": check_plain, "ipv6": check_ipv6, "secure": check_secure}
 
 
-def start_held_pod(kubelet: Kubelet, name: str) -> None:
-    kubelet.held.remove(name)
-    wait_until(f"{name} runs", lambda: name in kubelet.pods)
-    wait_until(f"{name} has started", lambda: kubelet.pods[name].has_passed_startup_probe)
+def check_containers(kubelet: Kubelet) -> None:
+    for pod in server_pods(kubelet).values():
+        podman.require_confinement(pod.container_name, USER_ID, MEMORY_LIMIT_BYTES)
+
+    # A profile needs a temporary file.
+    profile = "http://127.0.0.1:20180/debug/pprof/profile?seconds=1"
+    run(*kubelet.pods["kv-0"].exec_command(["curl", "--fail", "--output", "/dev/null", profile]))
 
 
 def check_host_names(client: ApiClient) -> None:
@@ -133,7 +148,7 @@ def roll_back_misspelt_key(kubelet: Kubelet) -> None:
 
     wait_until("a pod rejects the key", failed_pods)
     [failed_pod] = failed_pods()
-    require("log.levle" in failed_pod.sandbox.log.read_text(), "the log does not name the key")
+    require("log.levle" in failed_pod.log.read_text(), "the log does not name the key")
 
     run("helm", "rollback", "kv")
     wait_until_healthy(kubelet, servers=3)
@@ -142,7 +157,7 @@ def roll_back_misspelt_key(kubelet: Kubelet) -> None:
 
 def restart_all_at_once(kubelet: Kubelet) -> None:
     """No server then has an address that another one knows."""
-    old_pods = kubelet.pods
+    old_pods = server_pods(kubelet)
     run("kubectl", "delete", "pods", *old_pods)
 
     wait_until_healthy(kubelet, servers=3)
@@ -158,7 +173,7 @@ def split_regions(kubelet: Kubelet) -> None:
 
 
 def roll(kubelet: Kubelet) -> None:
-    old_pods = kubelet.pods
+    old_pods = server_pods(kubelet)
     manual.follow(kubelet, "Upgrading and configuring")
 
     require_new_pods(kubelet, old_pods)
@@ -187,59 +202,24 @@ def scale_up(kubelet: Kubelet) -> None:
     # Otherwise the scale-down would have nothing to move.
     wait_until("all five stores have replicas", each_store_has_replicas)
 
-    pods = kubelet.control_plane.items(f"{NAMESPACE_PATH}/pods")
+    pods = kubelet.control_plane.items(f"{NAMESPACE_PATH}/pods?labelSelector={SERVERS}")
     pods_per_zone = Counter(pod["metadata"]["labels"][ZONE_LABEL] for pod in pods)
     require(sorted(pods_per_zone.values()) == [1, 2, 2], f"the zones have {pods_per_zone}")
     require(len({pod["spec"]["nodeName"] for pod in pods}) == 5, "two servers share a node")
 
 
-def back_up(kubelet: Kubelet) -> None:
-    claims_path = f"{NAMESPACE_PATH}/persistentvolumeclaims"
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    kubelet.control_plane.send("POST", claims_path, {"metadata": {"name": "backups"}, "spec": spec})
+def replace_volume(kubelet: Kubelet) -> None:
+    claim_path = f"{NAMESPACE_PATH}/persistentvolumeclaims/data-kv-1"
+    lost_claim = kubelet.control_plane.get(claim_path)
 
-    manual.follow(kubelet, "Backups")
+    # The new server exits until the old store is declared destroyed.
+    kubelet.restartable = {"kv-1"}
+    manual.follow(kubelet, "Replacing a lost volume")
+    wait_until_healthy(kubelet, servers=5)
+    kubelet.restartable = set()
 
-    claim = kubelet.control_plane.get(f"{claims_path}/backups")
-    verify = ["tikv-ctl", "backup", "verify", str(volumes.directory_of(claim) / "first-backup")]
-    require(try_run(*verify).returncode != 0, "the backup can be read without its key")
-    report(run(*verify, "--key-file=backup.key").strip())
-
-
-def ctl(kubelet: Kubelet, *arguments: str) -> str:
-    return manual.execute(kubelet, ["kubectl", "exec", "kv-0", "--", CTL, *arguments])
-
-
-def wait_until_healthy(kubelet: Kubelet, servers: int) -> None:
-    """Waits for ready pods, and for `tikv-ctl status`, which would report a second cluster."""
-
-    def all_serve() -> bool:
-        pods = kubelet.pods.values()
-        ready_pods = [pod for pod in pods if pod.is_ready and not pod.deletion_requested.is_set()]
-        backends = kubelet.services.backends(SERVICE)
-        return len(pods) == len(ready_pods) == len(backends) == servers
-
-    wait_until(f"{servers} servers are ready", all_serve)
-    retry(*kubelet.pods["kv-0"].sandbox.wrap([CTL, "status"], {}))
-
-
-def end_orderly_phase(load: Load, phase: str) -> None:
-    """Ends a phase in which the Service must never have led to a closed port."""
-    failures = load.end_phase(phase)
-    unexpected = set(failures) - FAILURES_OF_A_BUSY_MACHINE
-    require(not unexpected, f"{phase}: writes failed with {unexpected}")
-
-
-def require_same_pods(kubelet: Kubelet, earlier_pods: dict[str, Pod]) -> None:
-    for name, pod in earlier_pods.items():
-        is_same = kubelet.pods.get(name) is pod and not pod.deletion_requested.is_set()
-        require(is_same, f"{name} was replaced")
-
-
-def require_new_pods(kubelet: Kubelet, earlier_pods: dict[str, Pod]) -> None:
-    for name, pod in earlier_pods.items():
-        has_moved = kubelet.pods[name].sandbox.address != pod.sandbox.address
-        require(has_moved, f"{name} was not replaced")
+    new_claim = kubelet.control_plane.get(claim_path)
+    require(new_claim["metadata"]["uid"] != lost_claim["metadata"]["uid"], "the volume was kept")
 
 
 def has_plaintext(kubelet: Kubelet, claim_name: str) -> bool:

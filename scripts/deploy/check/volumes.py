@@ -1,4 +1,4 @@
-"""Stands in for a storage provisioner, and mounts the volumes of a pod into its sandbox."""
+"""Stands in for a storage provisioner, and prepares the volumes of a pod."""
 
 import base64
 import os
@@ -39,37 +39,39 @@ def provision(control_plane: ControlPlane) -> None:
         control_plane.send("POST", "/api/v1/persistentvolumes", volume)
 
 
-def mount_all(control_plane: ControlPlane, pod: Object, sandbox: Sandbox) -> None:
-    """Mounts the volumes of the pod's only main container. Its init containers see the same."""
-    volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
+def prepare_all(control_plane: ControlPlane, pod: Object, sandbox: Sandbox) -> dict[str, Path]:
+    """Returns the directory of each of the pod's volumes, by name."""
     group = pod["spec"]["securityContext"].get("fsGroup", 0)
-    [container] = pod["spec"]["containers"]
+    directories = {}
 
-    for mount in container["volumeMounts"]:
-        volume = volumes[mount["name"]]
-        target = sandbox.path(mount["mountPath"])
-        target.mkdir(parents=True)
+    for volume in pod["spec"]["volumes"]:
+        directory = sandbox.directory / "volumes" / volume["name"]
+        directory.mkdir(parents=True)
 
         if source := volume.get("configMap"):
             entries = control_plane.get(f"{NAMESPACE_PATH}/configmaps/{source['name']}")["data"]
             files = {name: text.encode() for name, text in entries.items()}
-            write_files(target, files, source["defaultMode"], group)
+            write_files(directory, files, source["defaultMode"], group)
 
         elif source := volume.get("secret"):
             entries = control_plane.get(f"{NAMESPACE_PATH}/secrets/{source['secretName']}")["data"]
             files = {name: base64.b64decode(text) for name, text in entries.items()}
-            write_files(target, files, source["defaultMode"], group)
+            write_files(directory, files, source["defaultMode"], group)
 
         elif source := volume.get("persistentVolumeClaim"):
             claim_path = f"{NAMESPACE_PATH}/persistentvolumeclaims/{source['claimName']}"
-            sandbox.mount(directory_of(control_plane.get(claim_path)), mount["mountPath"])
-            set_access(target, WRITABLE_BY_GROUP, group)
+            directory = directory_of(control_plane.get(claim_path))
+            set_access(directory, WRITABLE_BY_GROUP, group)
 
         elif "emptyDir" in volume:
-            set_access(target, WRITABLE_BY_GROUP, group)
+            set_access(directory, WRITABLE_BY_GROUP, group)
 
         else:
             raise CheckFailed(f"the check cannot mount {volume}")
+
+        directories[volume["name"]] = directory
+
+    return directories
 
 
 def write_files(directory: Path, files: dict[str, bytes], mode: int, group: int) -> None:

@@ -46,13 +46,17 @@ replication.location-labels = ["zone"]
 {{/*
 Dotted keys can add to a table that the chart has begun, which a second [table] header cannot. The
 values are JSON, because Helm reads every number as a float, and toToml may write 5 as 5.0.
+
+A dot in a name separates tables, except in the name of a label. As elsewhere in Helm, null removes
+a key.
 */}}
 {{- define "tikv.dottedKeys" -}}
 {{- range $name, $value := .table }}
-{{- $key := print $.prefix $name }}
+{{- $isLabel := eq $.prefix "server.labels." }}
+{{- $key := print $.prefix (ternary (toJson $name) $name $isLabel) }}
 {{- if kindIs "map" $value }}
 {{- include "tikv.dottedKeys" (dict "prefix" (print $key ".") "table" $value) }}
-{{- else }}
+{{- else if not (kindIs "invalid" $value) }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
 {{- end }}

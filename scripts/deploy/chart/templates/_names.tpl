@@ -1,14 +1,22 @@
 {{/* The names, labels and addresses that several objects share. */}}
 
-{{- define "tikv.labels" -}}
+{{/* Selects all pods of the release. A selector cannot change, so it has no label of the user. */}}
+{{- define "tikv.selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Selects the servers, and not the pods of backups. */}}
-{{- define "tikv.serverLabels" -}}
-{{ include "tikv.labels" . }}
+{{/* Selects the servers, and not the pods of Jobs. */}}
+{{- define "tikv.serverSelector" -}}
+{{ include "tikv.selector" . }}
 app.kubernetes.io/component: server
+{{- end }}
+
+{{- define "tikv.labels" -}}
+{{ include "tikv.selector" . }}
+{{- with .Values.labels }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{- define "tikv.image" -}}
@@ -20,12 +28,15 @@ app.kubernetes.io/component: server
 {{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The PD addresses of the first `count` servers, separated by commas. */}}
+{{/*
+The PD addresses of the first three servers, separated by commas. Every cluster has them, and a list
+that grew with the cluster would restart every pod.
+*/}}
 {{- define "tikv.pdAddresses" -}}
-{{- $domain := include "tikv.peerDomain" .root }}
+{{- $domain := include "tikv.peerDomain" . }}
 {{- $addresses := list }}
-{{- range $ordinal := until (int .count) }}
-  {{- $address := printf "%s-%d.%s:2379" $.root.Release.Name $ordinal $domain }}
+{{- range $ordinal := until 3 }}
+  {{- $address := printf "%s-%d.%s:2379" $.Release.Name $ordinal $domain }}
   {{- $addresses = append $addresses $address }}
 {{- end }}
 {{- join "," $addresses }}
@@ -33,7 +44,7 @@ app.kubernetes.io/component: server
 
 {{/* The flags with which tikv-ctl reaches the cluster, one on each line. */}}
 {{- define "tikv.ctlFlags" -}}
---pd={{ include "tikv.pdAddresses" (dict "root" . "count" .Values.replicas) }}
+--pd={{ include "tikv.pdAddresses" . }}
 {{- if .Values.tls.secretName }}
 --ca-path=/etc/tikv-tls/ca.crt
 --cert-path=/etc/tikv-tls/tls.crt

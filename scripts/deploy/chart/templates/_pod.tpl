@@ -12,11 +12,16 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 securityContext:
   runAsNonRoot: true
+  {{- if not .Values.user.assignedByCluster }}
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001
+  {{- end }}
   # Otherwise the kubelet changes the mode of every data file at every start.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
@@ -57,13 +62,23 @@ env:
       fieldRef:
         fieldPath: metadata.labels['topology.kubernetes.io/zone']
   {{- end }}
+  {{- with .Values.extraEnv }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
 volumeMounts:
   - {name: data, mountPath: /var/lib/tikv}
+  - {name: tmp, mountPath: /tmp}
   - {name: config, mountPath: /etc/tikv, readOnly: true}
   {{- if .Values.tls.secretName }}
   - {name: tls, mountPath: /etc/tikv-tls, readOnly: true}
   {{- end }}
   {{- if .Values.encryption.secretName }}
   - {name: keys, mountPath: /etc/tikv-keys, readOnly: true}
+  {{- end }}
+  {{- if .Values.logBackup.claimName }}
+  - {name: backups, mountPath: /backups}
+  {{- end }}
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}

@@ -9,4 +9,4 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "tikv.serverLabels" . | nindent 6 }}
+      {{- include "tikv.serverSelector" . | nindent 6 }}

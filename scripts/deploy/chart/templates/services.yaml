@@ -7,10 +7,11 @@ metadata:
     {{- include "tikv.labels" . | nindent 4 }}
 spec:
   clusterIP: None
+  ipFamilies: [{{ .Values.ipFamily }}]
   # A server is not ready until it has reached a quorum of the others by their names.
   publishNotReadyAddresses: true
   selector:
-    {{- include "tikv.serverLabels" . | nindent 4 }}
+    {{- include "tikv.serverSelector" . | nindent 4 }}
   ports:
     - {name: pd, port: 2379, targetPort: pd}
     - {name: pd-peer, port: 2380, targetPort: pd-peer}
@@ -30,7 +31,8 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.api.serviceType }}
+  ipFamilies: [{{ .Values.ipFamily }}]
   selector:
-    {{- include "tikv.serverLabels" . | nindent 4 }}
+    {{- include "tikv.serverSelector" . | nindent 4 }}
   ports:
     - {name: api, port: 20280, targetPort: api}

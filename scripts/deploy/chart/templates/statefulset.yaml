@@ -1,5 +1,6 @@
 {{- $host := printf "$(POD_NAME).%s" (include "tikv.peerDomain" .) }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secretName) }}
+{{- $anyAddress := ternary "[::]" "0.0.0.0" (eq .Values.ipFamily "IPv6") }}
 {{- $zonesRequired := eq .Values.spread.zones "required" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -14,13 +15,20 @@ spec:
   podManagementPolicy: Parallel
   # Stops a rolling update at a server that fails soon after its start.
   minReadySeconds: 10
+  updateStrategy:
+    type: {{ .Values.updateStrategy.type }}
+    {{- with .Values.updateStrategy.partition }}
+    rollingUpdate:
+      partition: {{ . }}
+    {{- end }}
   selector:
     matchLabels:
-      {{- include "tikv.serverLabels" . | nindent 6 }}
+      {{- include "tikv.serverSelector" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "tikv.serverLabels" . | nindent 8 }}
+        {{- include "tikv.labels" . | nindent 8 }}
+        app.kubernetes.io/component: server
       annotations:
         # A server reads its file at its start, so a change of the file must replace the pods.
         checksum/config: {{ include "tikv.config" . | sha256sum | quote }}
@@ -46,7 +54,7 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
-                  {{- include "tikv.serverLabels" . | nindent 18 }}
+                  {{- include "tikv.serverSelector" . | nindent 18 }}
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -54,7 +62,7 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels:
-                    {{- include "tikv.serverLabels" . | nindent 20 }}
+                    {{- include "tikv.serverSelector" . | nindent 20 }}
           {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -62,7 +70,7 @@ spec:
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $zonesRequired }}
           labelSelector:
             matchLabels:
-              {{- include "tikv.serverLabels" . | nindent 14 }}
+              {{- include "tikv.serverSelector" . | nindent 14 }}
 
       initContainers:
         - name: check-config
@@ -78,13 +86,12 @@ spec:
             - --config=/etc/tikv/tikv.toml
             # The root of the volume belongs to root, and may have lost+found.
             - --data-dir=/var/lib/tikv/data
-            # Always the first three servers. A longer list would restart every pod.
-            - --initial-cluster={{ include "tikv.pdAddresses" (dict "root" . "count" 3) }}
-            - --addr=0.0.0.0:20160
-            - --status-addr=0.0.0.0:20180
-            - --pd-addr=0.0.0.0:2379
-            - --pd-peer-addr=0.0.0.0:2380
-            - --api-addr=0.0.0.0:20280
+            - --initial-cluster={{ include "tikv.pdAddresses" . }}
+            - --addr={{ $anyAddress }}:20160
+            - --status-addr={{ $anyAddress }}:20180
+            - --pd-addr={{ $anyAddress }}:2379
+            - --pd-peer-addr={{ $anyAddress }}:2380
+            - --api-addr={{ $anyAddress }}:20280
             - --advertise-addr={{ $host }}:20160
             - --advertise-status-addr={{ $host }}:20180
             - --advertise-pd-addr={{ $host }}:2379
@@ -127,6 +134,9 @@ spec:
                 command: [sleep, "5"]
 
       volumes:
+        # For profiles, and for the sorting of tikv-ctl's imports.
+        - name: tmp
+          emptyDir: {}
         - name: config
           configMap:
             name: {{ .Release.Name }}
@@ -136,6 +146,14 @@ spec:
         {{- end }}
         {{- with .Values.encryption.secretName }}
         {{- include "tikv.secretVolume" (dict "name" "keys" "secretName" .) | nindent 8 }}
+        {{- end }}
+        {{- with .Values.logBackup.claimName }}
+        - name: backups
+          persistentVolumeClaim:
+            claimName: {{ quote . }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
 
   volumeClaimTemplates:

@@ -1,5 +1,10 @@
 {{- /* Renders nothing. Rejects values that have no effect, or that contradict each other. */}}
 
+{{- /* --reuse-values takes even the defaults from the installed chart, which may lack a value. */}}
+{{- if not .Values.jobs }}
+  {{- fail "this chart has new values: upgrade to it with --reset-then-reuse-values" }}
+{{- end }}
+
 {{- /* A CronJob's name has at most 52 characters, and "-backup" takes 7. */}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" .Release.Name) }}
   {{- fail "the release name must start with a letter, have no dot, and at most 45 characters" }}
@@ -15,20 +20,60 @@
   {{- end }}
 {{- end }}
 
-{{- with .Values.backup }}
-  {{- range $name, $value := . }}
-    {{- if and $value (not $.Values.backup.schedule) }}
-      {{- fail (printf "backup.%s has no effect without backup.schedule" $name) }}
+{{- /* Each of these tables, and the value that turns it on. */}}
+{{- range $table, $switch := dict "backup" "schedule" "logBackup" "name" "restore" "names" }}
+  {{- $values := get $.Values $table }}
+  {{- $isOn := get $values $switch }}
+
+  {{- range $name, $value := $values }}
+    {{- if and $value (not $isOn) }}
+      {{- fail (printf "%s.%s has no effect without %s.%s" $table $name $table $switch) }}
     {{- end }}
   {{- end }}
 
-  {{- if and .schedule (eq (empty .url) (empty .claimName)) }}
-    {{- fail "backup.schedule needs exactly one of backup.url and backup.claimName" }}
+  {{- if and $isOn (eq (empty $values.url) (empty $values.claimName)) }}
+    {{- fail (printf "%s.%s needs exactly one of url and claimName" $table $switch) }}
   {{- end }}
 
-  {{- if and .credentialsSecretName (not .url) }}
-    {{- fail "backup.credentialsSecretName has no effect without backup.url" }}
+  {{- if and $values.credentialsSecretName (not $values.url) }}
+    {{- fail (printf "%s.credentialsSecretName has no effect without %s.url" $table $table) }}
   {{- end }}
+{{- end }}
+
+{{- if and .Values.restore.names (gt (len .Release.Name) 44) }}
+  {{- fail "a restore needs a release name of at most 44 characters" }}
+{{- end }}
+
+{{- with .Values.networkPolicy }}
+  {{- if and (or .clients .monitors) (not .enabled) }}
+    {{- fail "networkPolicy.clients and monitors have no effect without networkPolicy.enabled" }}
+  {{- end }}
+
+  {{- if and .enabled $.Values.podMonitor.enabled (not .monitors) }}
+    {{- fail "podMonitor.enabled has no effect unless networkPolicy.monitors admits Prometheus" }}
+  {{- end }}
+{{- end }}
+
+{{- if and .Values.podMonitor.labels (not .Values.podMonitor.enabled) }}
+  {{- fail "podMonitor.labels has no effect without podMonitor.enabled" }}
+{{- end }}
+
+{{- with .Values.updateStrategy }}
+  {{- if and .partition (eq .type "OnDelete") }}
+    {{- fail "updateStrategy.partition has no effect with OnDelete" }}
+  {{- end }}
+{{- end }}
+
+{{- range $name := list "name" "instance" "component" }}
+  {{- $label := print "app.kubernetes.io/" $name }}
+  {{- if hasKey $.Values.labels $label }}
+    {{- fail (printf "the label %s is set by the chart" $label) }}
+  {{- end }}
+{{- end }}
+
+{{- /* A parent chart that honours the switch does not render this one at all. */}}
+{{- if eq (toString .Values.enabled) "false" }}
+  {{- fail "enabled=false has no effect unless a parent chart names it as a condition" }}
 {{- end }}
 
 {{- /* The chart's flags would override most of these keys, and its probes depend on the rest. */}}
