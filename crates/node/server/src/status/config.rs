@@ -121,7 +121,15 @@ fn change_response(outcome: crate::Result<()>) -> Response {
         }
         Err(error) => {
             tracing::warn!(%error, "failed to change the configuration");
-            let body = json!({ "error": format!("nothing was changed: {error}") });
+
+            // A container's file is usually read-only.
+            let advice = match error {
+                Error::WriteConfig { .. } => {
+                    "; to change only the running server, use persist=false, or --no-persist in tikv-ctl"
+                }
+                _ => "",
+            };
+            let body = json!({ "error": format!("nothing was changed: {error}{advice}") });
             json_response(StatusCode::INTERNAL_SERVER_ERROR, &body)
         }
     }

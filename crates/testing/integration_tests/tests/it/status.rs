@@ -163,6 +163,26 @@ async fn changes_take_effect_and_outlive_the_process() {
 }
 
 #[tokio::test]
+async fn change_that_cannot_be_persisted_names_the_alternative() {
+    let mut server = TikvServer::start().await.unwrap();
+    let address = server.status_address();
+    let change = r#"{"slow-log-threshold": "7s"}"#;
+
+    // Unlike a read-only file, this stops root too.
+    let file = server.config_file();
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir(&file).unwrap();
+
+    let response = post(address, "/config", change).await;
+    assert_eq!(response.status, 500, "{}", response.body);
+    assert!(response.body.contains("persist=false"), "{}", response.body);
+
+    let response = post(address, "/config?persist=false", change).await;
+    assert_eq!(response.status, 200, "{}", response.body);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn an_invalid_change_reports_all_problems_and_changes_nothing() {
     let mut server = TikvServer::start().await.unwrap();
     let address = server.status_address();
