@@ -12,6 +12,10 @@ image:
 # The number of servers, at least 3. Before you lower it, decommission the servers that it removes.
 replicas: 3
 
+# Whether the installation runs a Job that founds the cluster. A tool that applies the output of
+# `helm template` installs every time, so turn this off there once the cluster runs.
+init: true
+
 # The volume of each server. Kubernetes rejects a change after the installation.
 storage:
   size: 100Gi
@@ -117,7 +121,7 @@ jobs:
 networkPolicy:
   # Admits only the pods of this release, and the sources below, to the servers.
   enabled: false
-  # Sources for the HTTP API, PD and the stores, such as [{podSelector: {matchLabels: {app: shop}}}].
+  # Sources for the HTTP API, PD and the stores, as in [{podSelector: {matchLabels: {app: shop}}}].
   clients: []
   # Sources for the status port, which has the metrics.
   monitors: []

@@ -34,7 +34,7 @@ SERVERS = "app.kubernetes.io/component=server"
 
 
 def check_plain(kubelet: Kubelet) -> None:
-    """The default values: the names of the API, a misspelt key, and a restart of all servers."""
+    """The default values: the names of the API, a misspelt key, and outages of all servers."""
     install(kubelet, "Installing", start_order=["kv-1", "kv-2", "kv-0"], further_flags=[])
     client = ApiClient(kubelet.services)
     load = Load(client)
@@ -51,6 +51,9 @@ def check_plain(kubelet: Kubelet) -> None:
     load.end_phase("plain: restarted all servers at once")
 
     load.stop_and_read_back()
+
+    lose_all_volumes(kubelet)
+    report("plain: servers without any data found no second cluster")
     uninstall(kubelet)
 
 
@@ -162,6 +165,24 @@ def restart_all_at_once(kubelet: Kubelet) -> None:
 
     wait_until_healthy(kubelet, servers=3)
     require_new_pods(kubelet, old_pods)
+
+
+def lose_all_volumes(kubelet: Kubelet) -> None:
+    old_pods = server_pods(kubelet)
+    run("kubectl", "delete", "pvc", "--wait=false", *(f"data-{name}" for name in old_pods))
+    run("kubectl", "delete", "pods", *old_pods)
+
+    def waits_for_init(name: str) -> bool:
+        pod = kubelet.pods.get(name)
+        if pod is None or pod is old_pods[name] or not pod.log.exists():
+            return False
+
+        # A server that reaches all others logs this only after the time that a founding takes.
+        lines = pod.log.read_text().splitlines()
+        return any("run: tikv-ctl init" in line and 'missing="[]"' in line for line in lines)
+
+    wait_until("all servers wait for init", lambda: all(map(waits_for_init, old_pods)))
+    require(not kubelet.services.backends(SERVICE), "the Service leads to an empty server")
 
 
 def split_regions(kubelet: Kubelet) -> None:

@@ -27,8 +27,8 @@ use clap_complete::Shell;
 use online_config::ReadableDuration;
 
 use self::cluster::{
-    CompactArgs, ConfigOp, DecommissionArgs, DestroyRangeArgs, DrainArgs, LocksArgs, MembersOp,
-    Place, RecoverArgs, RegionsArgs, WaitArgs,
+    CompactArgs, ConfigOp, DecommissionArgs, DestroyRangeArgs, DrainArgs, InitArgs, LocksArgs,
+    MembersOp, Place, RecoverArgs, RegionsArgs, WaitArgs,
 };
 use self::data::{RawOp, TxnOp};
 
@@ -216,6 +216,12 @@ pub(crate) enum Command {
     /// Ctrl-C stops only the progress display.
     #[command(after_help = DECOMMISSION_EXAMPLES)]
     Decommission(DecommissionArgs),
+    /// Found a new cluster on servers that were started with --wait-for-init
+    ///
+    /// Exits when the cluster's PD has a leader. It changes nothing if the cluster exists. After a
+    /// loss of disks, run `recover` on the remaining servers instead.
+    #[command(after_help = INIT_EXAMPLES)]
+    Init(InitArgs),
     /// Recover from the permanent loss of a quorum: of PD, of regions, or of both
     ///
     /// Start all surviving servers first. The command shows what may be lost, and asks before each
@@ -398,6 +404,9 @@ const REGIONS_EXAMPLES: &str = "Examples:
   tikv-ctl regions a b --limit 5000     regions with keys from a to b
   tikv-ctl regions --unhealthy          regions with a problem
   tikv-ctl regions --key a              the region of one key";
+
+const INIT_EXAMPLES: &str = "Examples:
+  tikv-ctl --pd 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 init";
 
 const DECOMMISSION_EXAMPLES: &str = "Examples:
   tikv-ctl decommission 4                    remove store 4 and wait until it is empty

@@ -17,7 +17,7 @@ use clap::FromArgMatches as _;
 
 use crate::commands::bulk;
 use crate::commands::cluster::placement::{RegionReport, StoreReport, StoresReport};
-use crate::commands::cluster::{decommission, drain, members, playground, recover, verdict};
+use crate::commands::cluster::{decommission, drain, init, members, playground, recover, verdict};
 use crate::commands::data::operations::{self, Data};
 use crate::commands::data::{shell, watch};
 use crate::commands::regions::explain_region::RegionExplanation;
@@ -131,6 +131,9 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         if let Command::Regions(args) = command {
             list::run(&args, style, &target).await?;
             return Ok(ExitCode::SUCCESS);
+        }
+        if let Command::Init(args) = command {
+            return init::run(&args, style, &target).await;
         }
         if let Command::Decommission(args) = command {
             return decommission::run(&args, style, &target).await;
@@ -265,6 +268,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         | Command::Cert(_)
         | Command::Regions(_)
         | Command::Playground(_)
+        | Command::Init(_)
         | Command::Decommission(_)
         | Command::Recover(_)
         | Command::Drain(_)

@@ -96,6 +96,11 @@ pub(crate) struct Flags {
     )]
     initial_cluster: Vec<String>,
 
+    /// Found the cluster of --initial-cluster only after `tikv-ctl init`, so that servers that have
+    /// all lost their disks do not serve an empty one
+    #[arg(long, conflicts_with = "pd_endpoints")]
+    wait_for_init: bool,
+
     /// Name of the embedded PD member [default: from --initial-cluster or its address]
     #[arg(long, value_name = "NAME", conflicts_with = "pd_endpoints")]
     name: Option<String>,
@@ -164,6 +169,7 @@ impl Flags {
     /// Overrides `config` with the flags that were given.
     pub(crate) fn apply(mut self, config: &mut NodeConfig) {
         set(&mut config.extra.api.addr, self.api_addr.take());
+        config.extra.server.wait_for_init |= self.wait_for_init;
         self.apply_to_base(&mut config.base);
     }
 

@@ -101,6 +101,9 @@ pub struct ExtraServerConfig {
     /// cannot be reached, and without store liveness. Turn it off if these messages must stay on
     /// the gRPC port, for example because a tunnel encrypts only that one.
     pub enable_links: bool,
+    /// Whether the servers of `pd.initial-cluster` found their cluster only after `tikv-ctl init`.
+    /// Set it on all of them, so that they do not serve an empty cluster if all lose their disks.
+    pub wait_for_init: bool,
 }
 
 impl Default for ExtraServerConfig {
@@ -108,6 +111,7 @@ impl Default for ExtraServerConfig {
         ExtraServerConfig {
             status_max_body_size: ReadableSize::kb(64),
             enable_links: true,
+            wait_for_init: false,
         }
     }
 }

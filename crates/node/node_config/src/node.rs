@@ -74,6 +74,11 @@ impl NodeConfig {
         self.extra
             .security
             .validate(&self.base.security.tls, &mut problems);
+
+        if self.extra.server.wait_for_init && self.base.pd.initial_cluster.is_empty() {
+            let text = "has no effect without `pd.initial-cluster`";
+            problems.push(Problem::new("server.wait-for-init", "true", text));
+        }
         problems
     }
 

@@ -1,5 +1,5 @@
 //! What every PD server serves itself, in any role and without a leader: `Hello`, its own state,
-//! and the request that forces a new cluster.
+//! and the requests that found or force a new cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,11 @@ pub(crate) fn routes<E: KvEngine>(roster: &Arc<Roster<E>>) -> Router {
     let force = |State(roster): State<Arc<Roster<E>>>, body: Bytes| async move {
         respond(force_new_cluster(&roster, &body).await)
     };
+    let init =
+        |State(roster): State<Arc<Roster<E>>>| async move { respond(allow_founding(&roster)) };
+
     Router::new()
+        .route("/pd/api/v1/admin/init", post(init))
         .route("/pd/api/v1/member/self", get(show))
         .route("/pd/api/v1/admin/unsafe/force-new-cluster", post(force))
         .with_state(Arc::clone(roster))
@@ -94,6 +98,20 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         "member-urls": roster.member_urls(),
         "status-addresses": status_addresses,
     }))
+}
+
+fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
+    let cluster_id = roster.identity.cluster_id;
+    if cluster_id != 0 {
+        let reason = format!("this server already belongs to cluster {cluster_id}");
+        return Err(Error::Refused(reason));
+    }
+
+    roster
+        .local
+        .has_received_init
+        .store(true, Ordering::Relaxed);
+    Ok(json!("This server may now found a cluster."))
 }
 
 #[derive(Deserialize)]

@@ -90,6 +90,8 @@ pub struct Startup {
     /// The URLs of the servers that form a new cluster, including this one. They found it once all
     /// of them respond, unless one belongs to a cluster already.
     pub initial_cluster: Vec<String>,
+    /// Whether the servers of `initial_cluster` found it only after `tikv-ctl init`.
+    pub waits_for_init: bool,
     /// Whether to continue the cluster as its only member, after the quorum is lost for good.
     pub force_new_cluster: bool,
     /// The first settings of a new cluster.

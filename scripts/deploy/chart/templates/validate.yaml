@@ -84,7 +84,7 @@
   "pd.embedded.peer-addr" "pd.embedded.advertise-peer-addr"
   "security.ca-path" "security.cert-path" "security.key-path"
   "server.addr" "server.advertise-addr" "server.status-addr" "server.advertise-status-addr"
-  "server.peer-addr" "server.advertise-peer-addr"
+  "server.peer-addr" "server.advertise-peer-addr" "server.wait-for-init"
   "storage.data-dir"
 }}
 {{- if .Values.spread.zoneLabels }}

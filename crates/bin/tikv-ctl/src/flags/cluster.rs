@@ -3,6 +3,14 @@
 use clap::{Args, Subcommand};
 use online_config::ReadableDuration;
 
+/// The arguments of `init`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct InitArgs {
+    /// How long to wait for the servers
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    pub(crate) wait: ReadableDuration,
+}
+
 /// The arguments of `decommission`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct DecommissionArgs {

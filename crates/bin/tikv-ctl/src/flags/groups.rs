@@ -10,7 +10,7 @@ use super::Flags;
 pub(crate) const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster",
-        "status playground store members drain decommission recover config metrics",
+        "status playground init store members drain decommission recover config metrics",
     ),
     ("Data", "raw txn shell watch"),
     (

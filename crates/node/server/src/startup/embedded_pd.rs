@@ -25,6 +25,7 @@ impl EmbeddedPd<'_> {
             .initial_members()
             .map(|(_, it)| self.url(it))
             .collect();
+        founding.waits_for_init = self.startup.config.extra.server.wait_for_init;
         founding.force_new_cluster = embedded.force_new_cluster;
         founding.settings = self.startup.config.initial_pd_settings();
         founding.data_files = self.startup.data_files();

@@ -53,6 +53,8 @@ pub(crate) struct Local {
     pub(crate) channels: Arc<Channels>,
     /// See `founding`.
     pub(crate) vote: Mutex<Option<String>>,
+    /// Whether `tikv-ctl init` has reached this process.
+    pub(crate) has_received_init: AtomicBool,
     pub(crate) host: Option<Arc<dyn Host>>,
     /// The URLs of `join` and `initial-cluster`.
     configured: Vec<String>,
@@ -81,6 +83,7 @@ impl Local {
             runtime: runtime.clone(),
             channels: Arc::new(channels),
             vote: Mutex::default(),
+            has_received_init: AtomicBool::new(false),
             host,
             configured,
             is_low_on_space: AtomicBool::new(false),

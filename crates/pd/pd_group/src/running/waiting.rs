@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_control::Error as CallError;
@@ -20,7 +21,7 @@ use super::{Exit, Running};
 use crate::announcement::RETRY_INTERVAL;
 use crate::channels::address;
 use crate::directory::{self, Identity, file_error};
-use crate::founding::{Decision, decide};
+use crate::founding::{Decision, FirstVote, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::local_api;
@@ -242,6 +243,9 @@ impl<E: KvEngine> Running<E> {
                     .map(|(url, error)| format!("{url}: {error}"))
                     .collect();
                 let hint = match (wanted, roster.displaced_cluster()) {
+                    (0, None) if self.first_vote() == FirstVote::AwaitsInit => {
+                        "if this is a new cluster, and not one that has lost its data, run: tikv-ctl init"
+                    }
                     (0, None) => "a new cluster needs all servers of its initial list",
                     (0, Some(_)) => {
                         "servers of an existing cluster look for PD here; if its data is lost, run on them: tikv-ctl recover"
@@ -251,6 +255,14 @@ impl<E: KvEngine> Running<E> {
                 tracing::warn!(?missing, hint, "waiting for other PD servers");
             }
             self.runtime.timer.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn first_vote(&self) -> FirstVote {
+        if self.startup.waits_for_init && !self.local.has_received_init.load(Ordering::Relaxed) {
+            FirstVote::AwaitsInit
+        } else {
+            FirstVote::Allowed
         }
     }
 
@@ -288,7 +300,9 @@ impl<E: KvEngine> Running<E> {
         let votes = empty
             .values()
             .filter_map(|it| Some((it.client_urls.first()?.as_str(), it.vote.as_deref())));
-        match decide(name, &votes.collect::<Vec<_>>(), empty.len() + missing) {
+        let votes: Vec<_> = votes.collect();
+
+        match decide(name, &votes, empty.len() + missing, self.first_vote()) {
             Decision::Vote(vote) => {
                 let path = self.file("vote");
                 let written = std::fs::File::create(&path).and_then(|mut file| {

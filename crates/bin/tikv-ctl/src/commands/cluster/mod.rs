@@ -3,6 +3,7 @@
 pub(crate) mod decommission;
 pub(crate) mod drain;
 mod heartbeats;
+pub(crate) mod init;
 pub(crate) mod members;
 pub(crate) mod placement;
 pub(crate) mod playground;

@@ -122,6 +122,47 @@ fn one_command_line_founds_the_cluster_and_brings_a_wiped_server_back() {
 }
 
 #[test]
+fn servers_that_wait_for_init_found_their_cluster_once() {
+    const REMINDER: &str = "run: tikv-ctl init";
+
+    let mut site = Site::new(0, 3);
+    let all = site.pd_list(0..3);
+    let flags = format!("--initial-cluster {all} --wait-for-init");
+    site.assert_rejected(
+        0,
+        "--wait-for-init",
+        "no effect without `pd.initial-cluster`",
+    );
+
+    site.start(0, &flags);
+    site.until_logged(0, REMINDER);
+    let (code, output) = ctl(&all, "init --wait 0s", "");
+    assert!(code == 1 && output.contains("no response from"), "{output}");
+
+    (1..3).for_each(|number| site.start(number, &flags));
+    assert!(site.run("init").contains("founded cluster"));
+    site.until_healthy();
+    site.write("1");
+
+    assert!(site.run("init").contains("already exists"));
+    site.assert_values("1");
+
+    (0..3).for_each(|number| site.wipe(number));
+    (0..3).for_each(|number| site.restart(number));
+
+    // A server that reaches all others reminds only after the time that a founding would take.
+    let reaches_all = |line: &str| line.contains(REMINDER) && line.contains(r#"missing="[]""#);
+    site.until("the wiped servers wait for init", || {
+        site.machines[0].log().lines().any(reaches_all)
+    });
+
+    for machine in &site.machines {
+        let (_, body) = site.http(&machine.pd, "GET /pd/api/v1/member/self", "");
+        assert!(body.contains(r#""cluster-id":0"#), "{body}");
+    }
+}
+
+#[test]
 fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
     let mut site = Site::new(0, 3);
     site.start_joined(3);

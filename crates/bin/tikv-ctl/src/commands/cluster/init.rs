@@ -1,0 +1,99 @@
+//! `tikv-ctl init`: lets servers with `--wait-for-init` found their cluster.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{bail, ensure};
+use serde_json::json;
+
+use crate::connect::pd_http::addr_of;
+use crate::connect::status::{Request, Status};
+use crate::connect::survey::{self, PdSelf};
+use crate::flags::cluster::InitArgs;
+use crate::flags::{Style, Target};
+use crate::print;
+use crate::text::output::Output;
+use crate::text::progress::{INTERRUPTED, Progress};
+
+const INIT_PATH: &str = "/pd/api/v1/admin/init";
+
+pub(crate) async fn run(
+    args: &InitArgs,
+    style: Style,
+    target: &Target,
+) -> anyhow::Result<ExitCode> {
+    let mut progress = Progress::begin(style)?;
+    let mut has_allowed_founding = false;
+
+    loop {
+        let servers = survey::pd_servers(target, &target.pd, survey::GRACE)?;
+        let silent = silent_addresses(target, &servers);
+
+        if let Some(member) = servers.values().find(|server| server.has_leader) {
+            progress.end();
+            print(&result(member.cluster_id, has_allowed_founding).show(style.json));
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        // A silent server may have the data of a cluster, and a permission outlasts this command.
+        let are_all_empty = servers.values().all(|server| server.cluster_id == 0);
+        let obstacle = if !silent.is_empty() {
+            format!("no response from {}", silent.join(", "))
+        } else if !are_all_empty {
+            "a server belongs to a cluster, whose PD has no leader".to_owned()
+        } else if let Err(error) = allow_founding(target, &servers) {
+            format!("{error:#}")
+        } else {
+            has_allowed_founding = true;
+            "the servers have not yet reached all others of their --initial-cluster".to_owned()
+        };
+
+        if progress.waited() >= args.wait.0 {
+            progress.end();
+            bail!("no cluster serves yet: {obstacle}; the servers' logs say what they wait for");
+        }
+
+        let line = format!("waiting: {obstacle}");
+        progress.report(&line, &json!({ "waiting": obstacle }));
+
+        if !progress.pause().await {
+            progress.end();
+            return Ok(ExitCode::from(INTERRUPTED));
+        }
+    }
+}
+
+fn silent_addresses<'a>(target: &'a Target, servers: &BTreeMap<String, PdSelf>) -> Vec<&'a str> {
+    let addresses = target.pd.iter().map(|url| addr_of(url));
+
+    addresses
+        .filter(|address| !servers.contains_key(*address))
+        .collect()
+}
+
+/// Succeeds if any server accepts the permission, because the others follow its vote.
+fn allow_founding(target: &Target, servers: &BTreeMap<String, PdSelf>) -> anyhow::Result<()> {
+    let mut is_accepted = false;
+    let mut failures = Vec::new();
+
+    for address in servers.keys() {
+        match Status::new(target, address)?.send(&Request::Post(None), INIT_PATH) {
+            Ok(Ok(_)) => is_accepted = true,
+            Ok(Err(rejection)) => failures.push(format!("{address}: {rejection}")),
+            Err(error) => failures.push(format!("{error:#}")),
+        }
+    }
+
+    ensure!(is_accepted, "{}", failures.join("; "));
+    Ok(())
+}
+
+fn result(cluster_id: u64, is_new: bool) -> Output {
+    let text = if is_new {
+        format!("founded cluster {cluster_id}")
+    } else {
+        format!("cluster {cluster_id} already exists; nothing was changed")
+    };
+
+    Output::both(text, json!({ "cluster-id": cluster_id, "founded": is_new }))
+}
