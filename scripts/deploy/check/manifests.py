@@ -27,7 +27,6 @@ OTHER_VALUES = [
     "encryption.masterKey=next.key",
     "encryption.secretName=keys",
     "config.log.level=null",
-    r"config.server.labels.example\.com/rack=r1",
     "enabled=true",
     "extraEnv[0].name=TZ,extraEnv[0].value=UTC",
     "extraVolumes[0].name=extra,extraVolumes[0].configMap.name=extra",
@@ -53,6 +52,9 @@ OTHER_VALUES = [
     "updateStrategy.partition=2",
     "user.assignedByCluster=true",
 ]
+
+# The name of a label may have dots. It cannot be combined with `spread.zoneLabels`.
+STORE_LABEL = r"config.server.labels.example\.com/rack=r1"
 
 # Wrong values, and a part of the error for each.
 REJECTED = {
@@ -84,7 +86,7 @@ REJECTED = {
 def check() -> None:
     combinations = itertools.product(TLS, ENCRYPTION, BACKUP)
     accepted = [",".join(filter(None, combination)) for combination in combinations]
-    accepted.append(",".join(OTHER_VALUES))
+    accepted += [",".join(OTHER_VALUES), STORE_LABEL]
 
     for values in accepted:
         run("helm", "lint", "--strict", CHART, "--set", values)
