@@ -177,6 +177,8 @@ def main() -> int:
     except KeyboardInterrupt:
         return 1
     finally:
+        # The thread of a pod would interrupt the removal when it sees its server exit.
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
         podman.remove_containers()
 
     report(f"passed: {', '.join(parts)}")

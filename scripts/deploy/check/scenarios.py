@@ -119,6 +119,7 @@ def check_secure(kubelet: Kubelet) -> None:
     backups.wait_for_log(kubelet)
     backups.restore(kubelet, load, before_backup)
     report("secure: restored the backup and the log into a new cluster")
+    uninstall(kubelet)
 
 
 BY_NAME = {"plain": check_plain, "ipv6": check_ipv6, "secure": check_secure}
