@@ -8,7 +8,7 @@ use engine_mem::MemEngine;
 
 use crate::directory::Directory;
 use crate::instance::{Disk, Instance, Threads};
-use crate::reserve::Reserve;
+use crate::reserve::{self, Reserve};
 use crate::{Config, Error, Result, Snapshot, Transaction, TransactionOptions};
 
 /// A database in this process. Clones share it. It has threads of its own, so its futures work
@@ -110,7 +110,8 @@ impl Db {
         }
 
         let directory = Directory::lock(path)?;
-        let engine = directory.open_engine(&config.engine)?;
+        let engine_config = reserve::fit_compactions(&config.engine, path)?;
+        let engine = directory.open_engine(&engine_config)?;
         let threads = Threads::start()?;
 
         let wal_bytes_max = config.engine.max_total_wal_size.0;

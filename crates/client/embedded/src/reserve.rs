@@ -7,9 +7,9 @@
 //! A write takes its size in the WAL, and again in an SST when its memtable is flushed. Only that
 //! flush frees the WAL, so on a tight disk it comes early.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use engine_rocks::RocksEngine;
+use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, KvEngine as _};
 use kvproto_core::kvrpcpb::{Mutation, Op};
 use parking_lot::Mutex;
@@ -30,6 +30,33 @@ const FLUSH_SHARE: u64 = 8;
 const COPIES: u64 = 2;
 /// An estimate of the timestamps and headers of one mutation.
 const MUTATION_OVERHEAD_BYTES: u64 = 64;
+
+/// A compaction from level 0 may rewrite the whole base level: the reserve divided by this.
+const BASE_LEVEL_SHARE: u64 = 4;
+/// Any other rewrites up to 25 SSTs of the target size, which is the reserve divided by this.
+const SST_SHARE: u64 = 64;
+/// The least sizes that the engine accepts.
+const BASE_LEVEL_BYTES_MIN: u64 = MIB;
+const SST_BYTES_MIN: u64 = 64 << 10;
+
+/// Returns `config` with compactions that fit into the reserve of a small disk.
+///
+/// Once a compaction has filled the disk, RocksDB starts none whose input exceeds the free space,
+/// even if it would write nothing. Deletions would then free no space.
+pub(crate) fn fit_compactions(config: &Config, directory: &Path) -> Result<Config> {
+    let reserve_bytes = Space::of(directory)?.reserve_bytes;
+    let mut fitted = config.clone();
+
+    // A file system without a size has no reserve.
+    if (1..RESERVE_BYTES_MAX).contains(&reserve_bytes) {
+        for cf in [&mut fitted.defaultcf, &mut fitted.writecf] {
+            cf.max_bytes_for_level_base.0 =
+                BASE_LEVEL_BYTES_MIN.max(reserve_bytes / BASE_LEVEL_SHARE);
+            cf.target_file_size_base.0 = SST_BYTES_MIN.max(reserve_bytes / SST_SHARE);
+        }
+    }
+    Ok(fitted)
+}
 
 pub(crate) struct Reserve {
     engine: RocksEngine,
@@ -90,7 +117,7 @@ impl Reserve {
 
     fn make_room(&self, writes: &mut Writes, commit_bytes: u64, failure: &Failure) -> Result<()> {
         let needed_bytes = COPIES * (writes.pending_bytes + commit_bytes);
-        let headroom = self.space()?.headroom();
+        let headroom = Space::of(&self.directory)?.headroom();
 
         let fits = needed_bytes + writes.unflushed_bytes <= headroom;
         if fits && writes.unflushed_bytes <= headroom / FLUSH_SHARE {
@@ -101,7 +128,7 @@ impl Reserve {
         failure.observe(self.engine.flush(&Cf::ALL))?;
         writes.unflushed_bytes = 0;
 
-        let space = self.space()?;
+        let space = Space::of(&self.directory)?;
         if needed_bytes <= space.headroom() {
             return Ok(());
         }
@@ -113,13 +140,22 @@ impl Reserve {
             (space.reserve_bytes + needed_bytes).div_ceil(MIB),
         )))
     }
+}
 
-    fn space(&self) -> Result<Space> {
-        let disk = rustix::fs::statvfs(&self.directory).map_err(|error| {
-            let reason = format!(
-                "cannot read the free space of {:?}: {error}",
-                self.directory
-            );
+impl Drop for Admission<'_> {
+    fn drop(&mut self) {
+        let mut writes = self.reserve.writes.lock();
+        writes.pending_bytes -= self.bytes;
+
+        let unflushed_bytes = writes.unflushed_bytes + self.bytes;
+        writes.unflushed_bytes = unflushed_bytes.min(self.reserve.wal_bytes_max);
+    }
+}
+
+impl Space {
+    fn of(directory: &Path) -> Result<Space> {
+        let disk = rustix::fs::statvfs(directory).map_err(|error| {
+            let reason = format!("cannot read the free space of {directory:?}: {error}");
             Error::Unavailable(with_real_paths(&reason))
         })?;
 
@@ -135,19 +171,7 @@ impl Reserve {
             reserve_bytes: RESERVE_BYTES_MAX.min(capacity_bytes / RESERVE_SHARE),
         })
     }
-}
 
-impl Drop for Admission<'_> {
-    fn drop(&mut self) {
-        let mut writes = self.reserve.writes.lock();
-        writes.pending_bytes -= self.bytes;
-
-        let unflushed_bytes = writes.unflushed_bytes + self.bytes;
-        writes.unflushed_bytes = unflushed_bytes.min(self.reserve.wal_bytes_max);
-    }
-}
-
-impl Space {
     /// Returns the free bytes above the reserve.
     fn headroom(&self) -> u64 {
         self.available_bytes.saturating_sub(self.reserve_bytes)

@@ -45,21 +45,26 @@ async fn database_that_has_filled_its_disk_opens_and_deletes(disk_mib: u64) {
     drop(db);
     let db = Db::open(&path).unwrap();
 
-    for key in (0..key_count).map(u64::to_be_bytes) {
-        assert!(db.get(key).await.unwrap().unwrap() == value);
+    // The other keys do not fit into the free space, so no single compaction may copy them.
+    let (some_keys, other_keys): (Vec<_>, Vec<_>) = (0..key_count).partition(|key| key % 4 == 0);
 
-        let deletion = db.transact(async |txn| txn.delete(key).await);
-        deletion.await.unwrap();
-    }
+    for keys in [some_keys, other_keys] {
+        for key in keys.iter().map(|key| key.to_be_bytes()) {
+            assert!(db.get(key).await.unwrap().unwrap() == value);
 
-    // GC frees the space, so that half as many values fit again.
-    let deadline = Instant::now() + time_limit(Duration::from_secs(60));
-    let mut pauses = PollPauses::start();
+            let deletion = db.transact(async |txn| txn.delete(key).await);
+            deletion.await.unwrap();
+        }
 
-    for key in (0..key_count / 2).map(u64::to_be_bytes) {
-        while let Err(error) = put(&db, &key, &value) {
-            assert!(Instant::now() < deadline, "{error}");
-            pauses.pause().await;
+        // GC frees the space, so that half as many values fit again.
+        let deadline = Instant::now() + time_limit(Duration::from_secs(60));
+        let mut pauses = PollPauses::start();
+
+        for key in &keys[..keys.len() / 2] {
+            while let Err(error) = put(&db, &key.to_be_bytes(), &value) {
+                assert!(Instant::now() < deadline, "{error}");
+                pauses.pause().await;
+            }
         }
     }
 }
