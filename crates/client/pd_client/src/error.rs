@@ -107,7 +107,7 @@ pub(crate) fn says_not_leader(message: &str) -> bool {
 }
 
 impl Error {
-    /// Returns whether the call failed for lack of a PD leader, so that it may succeed later.
+    /// Returns whether the call may succeed later, as after it has failed for lack of a PD leader.
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Unreachable { .. } | Error::Timeout { .. } => true,
@@ -116,6 +116,12 @@ impl Error {
                     || detail.contains("UNAVAILABLE")
                     || detail.contains("CANCELLED")
             }
+            // Two stores have bootstrapped TiKV's PD at once. The next attempt learns which won.
+            Error::Refused {
+                method: "Bootstrap",
+                message,
+                ..
+            } => message.contains("ErrEtcdTxnConflict"),
             _ => false,
         }
     }
@@ -136,5 +142,24 @@ impl Error {
                 message,
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_race_for_the_bootstrap_is_transient() {
+        let rejection = |message: &str| {
+            let mut error = kvproto::pdpb::Error::default();
+            error.set_field_type(ErrorType::UNKNOWN);
+            error.set_message(message.to_owned());
+
+            Error::from_header("Bootstrap", &error)
+        };
+
+        assert!(rejection("[PD:etcd:ErrEtcdTxnConflict]etcd transaction failed").is_transient());
+        assert!(!rejection("invalid first region key range").is_transient());
     }
 }
