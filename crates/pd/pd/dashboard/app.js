@@ -6,8 +6,9 @@
 // - Without a recent response the page shows no verdict, and marks the other data as old.
 
 /** @import {Child, Headline, Overview, Region, Report, Store} from "./types.js" */
-import { UNKNOWN, ago, count, duration, rate, rounded, size, timeOfDay } from "./format.js";
+import { UNKNOWN, ago, count, duration, rate, rounded, serverName, size, timeOfDay } from "./format.js";
 import {
+  address,
   badge,
   bar,
   byId,
@@ -23,7 +24,7 @@ import {
   withAttributes,
 } from "./elements.js";
 import { inputById, renderEvents, renderRange, viewParameters, viewWith } from "./view.js";
-import { renderHeatMap, renderPlots } from "./plots.js";
+import { renderHeatMaps, renderPlots } from "./plots.js";
 
 /** The pause between a response and the next request. */
 const REFRESH_MS = 3000;
@@ -140,16 +141,22 @@ function renderTotals({ stores, members, report, "latest-sample": last }) {
 
 /** @type {(overview: Overview, store: Store) => Element} */
 function storeCard(overview, store) {
-  const { id, address, state, replicas, leaders, available, capacity, usage } = store;
+  const { id, name, state, replicas, leaders, available, capacity, usage } = store;
   const tone = STORE_TONES[state] ?? "bad";
   const used = capacity > 0 ? Math.max(1 - available / capacity, 0) : 0;
+  const title = [
+    html("b", "", serverName(overview, id)),
+    name === null ? null : html("small", "", ` store ${id}`),
+  ];
+  const announced = `Announced to clients as TiKV ${store.version}`;
+
   return html(
     "li",
     `store ${tone}`,
-    spread(html("b", "", `Store ${id}`), badge(state, tone)),
-    html("code", "muted", address),
+    spread(html("span", "", ...title), badge(state, tone)),
+    address(store.address),
     facts({
-      Version: withAttributes(html("span", "", store.version), { title: store.commit }),
+      Version: withAttributes(html("span", "", store.release), { title: announced }),
       Started: store["started-ms"] > 0 ? ago(overview, store["started-ms"]) : UNKNOWN,
       CPU: usage ? `${rounded(usage["cpu-millicores"] / 1000)} of ${usage.cores} cores` : UNKNOWN,
       Memory: usage
@@ -184,22 +191,25 @@ function renderStores(overview) {
 
 /** @type {(overview: Overview) => void} */
 function renderMembers({ members }) {
-  members.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-  const items = members.map(({ name, url, role, reachable }) => {
+  members.sort((a, b) => a.server.localeCompare(b.server, "en", { numeric: true }));
+  const items = members.map(({ name, server, url, role, reachable }) => {
     const tone = role === "leader" ? "first" : "neutral";
     const state = reachable ? badge(role, tone) : badge(`${role}, unreachable`, "bad");
-    return [spread(html("b", "", name), state), html("code", "muted", url)];
+    const title = withAttributes(html("b", "", server), { title: `Member ${name}` });
+
+    return [spread(title, state), address(url)];
   });
   fill("members", rows(items, "PD reports no members."));
 }
 
-/** @type {(region: Region) => Element} */
-function regionRow({ id, start, end, leader, replicas, bytes }) {
-  const stores = replicas.map(({ store, down }) =>
-    down ? badge(`${store} down`, "bad") : badge(store, store === leader ? "first" : "neutral"),
-  );
+/** @type {(overview: Overview, region: Region) => Element} */
+function regionRow(overview, { id, start, end, leader, replicas, bytes }) {
+  const stores = replicas.map(({ store, down }) => {
+    const name = serverName(overview, store);
+    return down ? badge(`${name} down`, "bad") : badge(name, store === leader ? "first" : "neutral");
+  });
   const cells = [
-    leader ?? badge("none", "bad"),
+    leader === null ? badge("none", "bad") : serverName(overview, leader),
     html("div", "replicas", ...stores),
     size(bytes),
     start ? code(start) : html("span", "muted", "−∞"),
@@ -209,23 +219,25 @@ function regionRow({ id, start, end, leader, replicas, bytes }) {
   return html("tr", "", head, ...cells.map((cell) => html("td", "", cell)));
 }
 
-/** @type {(regions: Region[], label: string) => Element} */
-function regionTable(regions, label) {
-  const titles = ["Region", "Leader store", "Replica stores", "Size", "Start key", "End key"];
+/** @type {(overview: Overview, regions: Region[], label: string) => Element} */
+function regionTable(overview, regions, label) {
+  const titles = ["Region", "Leader", "Replicas", "Size", "Start key", "End key"];
   const heads = titles.map((title) => withAttributes(html("th", "", title), { scope: "col" }));
   const head = html("thead", "", html("tr", "", ...heads));
-  const table = html("table", "", head, html("tbody", "", ...regions.map(regionRow)));
+  const body = html("tbody", "", ...regions.map((region) => regionRow(overview, region)));
+  const table = html("table", "", head, body);
   // The table scrolls on a narrow screen, so the keyboard must be able to reach it.
   const scrollable = { tabindex: 0, role: "region", "aria-label": label };
   return withAttributes(html("div", "scroll", table), scrollable);
 }
 
 /** @type {(overview: Overview) => void} */
-function renderRegions({ regions, report }) {
+function renderRegions(overview) {
+  const { regions, report } = overview;
   if (regions.length === 0) return fill("regions", empty("No region has reported to PD yet."));
 
   const note = truncationNote(regions.length, report.regions, "regions");
-  fill("regions", regionTable(regions, "Region table"), note);
+  fill("regions", regionTable(overview, regions, "Region table"), note);
 }
 
 /**
@@ -246,9 +258,9 @@ function hexOfKey(text) {
 
 /**
  * Shows the region of the key in the URL's fragment, if it has one.
- * @type {(signal: AbortSignal) => Promise<void>}
+ * @type {(overview: Overview, signal: AbortSignal) => Promise<void>}
  */
-async function loadRegionOfKey(signal) {
+async function loadRegionOfKey(overview, signal) {
   const view = viewParameters();
   const key = view.get("key");
   if (key === null) return fill("found");
@@ -262,7 +274,8 @@ async function loadRegionOfKey(signal) {
   if (!response.ok || !body)
     return fill("found", empty(body ?? "PD knows no region for this key."));
 
-  fill("found", html("p", "", code(key), " is in"), regionTable([body], "Region of the key"));
+  const table = regionTable(overview, [body], "Region of the key");
+  fill("found", html("p", "", code(key), " is in"), table);
 }
 
 // Jobs, operators, locks and GC
@@ -376,8 +389,7 @@ function render(overview) {
   renderRange(overview);
   renderPlots(overview);
   renderEvents(overview);
-  renderHeatMap("reads", overview["heat-map"]);
-  renderHeatMap("writes", overview["heat-map"]);
+  renderHeatMaps(overview["heat-map"]);
   renderStores(overview);
   renderMembers(overview);
   renderRegions(overview);
@@ -432,7 +444,7 @@ async function load() {
   const overview = JSON.parse(body);
   render(overview);
   latest = { overview, receivedMs: Date.now() };
-  await loadRegionOfKey(signal);
+  await loadRegionOfKey(overview, signal);
 }
 
 /** @type {() => Promise<void>} */

@@ -67,6 +67,8 @@ export function fill(id, ...children) {
 
 /** @type {(text: string) => Element} */
 export const code = (text) => html("code", "", text);
+/** @type {(text: string) => Element} One line, which is cut if it does not fit. */
+export const address = (text) => withAttributes(html("code", "muted line", text), { title: text });
 /** @type {(text: string) => Element} */
 export const empty = (text) => html("p", "empty", text);
 /** @type {(text: string, tone: string) => Element} */

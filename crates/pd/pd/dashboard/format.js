@@ -37,6 +37,14 @@ export function duration(seconds) {
 }
 
 /**
+ * Returns the name of a store's server. A store that has left, or shares its host, has only its id.
+ * @type {(overview: Overview, storeId: string) => string}
+ */
+export function serverName({ stores }, storeId) {
+  return stores.find(({ id }) => id === storeId)?.name ?? `Store ${storeId}`;
+}
+
+/**
  * Returns an age by PD's clock, because the browser's clock may differ from it.
  * @type {(overview: Overview, unixMs: number) => string}
  */

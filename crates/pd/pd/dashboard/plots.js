@@ -1,12 +1,14 @@
 // Draws the plots of the history, and the heat maps, as SVG.
 
 /** @import {ClusterEvent, HeatMap, Overview, Sample, Series} from "./types.js" */
-import { UNKNOWN, count, duration, rate, rounded, size, timeOfDay } from "./format.js";
+import { UNKNOWN, count, duration, rate, rounded, serverName, size, timeOfDay } from "./format.js";
 import { byId, empty, fill, html, svg } from "./elements.js";
-import { EVENT_TONES } from "./view.js";
+import { EVENT_TONES, viewParameters } from "./view.js";
 
 /** PD samples at least every 10 s. A longer gap interrupts the line of a plot. */
 const SAMPLE_GAP_MS_MAX = 30_000;
+/** The least time that a plot shows. */
+const PLOT_MS_MIN = 60_000;
 /** The colours of the stores in a plot. They repeat, and a line has its name as a tooltip. */
 const SERIES_TONES = ["first", "second", "third", "fourth", "fifth"];
 
@@ -78,11 +80,23 @@ function eventMarks(events, x, bottom) {
 }
 
 /**
+ * Returns where the plots begin. Unless a length was chosen, a young cluster fills them.
+ * @type {(overview: Overview) => number}
+ */
+function plotStart({ history, "from-ms": from, "to-ms": to }) {
+  if (viewParameters().has("seconds")) return from;
+
+  const firstSampleMs = history[0]?.["unix-ms"] ?? from;
+  return Math.max(from, Math.min(firstSampleMs, to - PLOT_MS_MIN));
+}
+
+/**
  * @type {(id: string, overview: Overview, series: Series[], format: (value: number) => string,
  *   whenZero: string, ticksOf?: (max: number) => number[]) => void}
  */
 function renderPlot(id, overview, series, format, whenZero, ticksOf = valueTicks) {
-  const { history, "from-ms": from, "to-ms": to } = overview;
+  const { history, "to-ms": to } = overview;
+  const from = plotStart(overview);
   const last = history.at(-1);
   if (!last) return fill(id, empty("PD has no samples from this time."));
 
@@ -123,7 +137,8 @@ function renderPlot(id, overview, series, format, whenZero, ticksOf = valueTicks
     return html("span", tone, `${name} `, html("b", "", value === null ? UNKNOWN : format(value)));
   });
 
-  const marks = eventMarks(overview.events, x, bottom);
+  const shownEvents = overview.events.filter((event) => event["unix-ms"] >= from);
+  const marks = eventMarks(shownEvents, x, bottom);
   const attributes = {
     height: PLOT.height,
     role: "img",
@@ -149,14 +164,18 @@ function summary(id, samples, series, format) {
 
 /**
  * Returns a series for each store in the history, also for one that has left the cluster since.
- * @type {(samples: Sample[], field: "cpu-millicores" | "memory-mib") => Series[]}
+ * @type {(overview: Overview, field: "cpu-millicores" | "memory-mib") => Series[]}
  */
-function seriesOfStores(samples, field) {
+function seriesOfStores(overview, field) {
+  const samples = overview.history;
   const ids = [...new Set(samples.flatMap((sample) => Object.keys(sample[field])))];
-  ids.sort((left, right) => Number(left) - Number(right));
+
+  /** @type {(storeId: string) => string} */
+  const nameOf = (storeId) => serverName(overview, storeId);
+  ids.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
 
   return ids.map((id, index) => ({
-    name: `Store ${id}`,
+    name: nameOf(id),
     tone: SERIES_TONES[index % SERIES_TONES.length] ?? "first",
     read: (sample) => sample[field][id] ?? null,
   }));
@@ -180,23 +199,23 @@ export function renderPlots(overview) {
   /** @type {Series[]} */
   const availability = [
     { name: "Stores up", tone: "first", read: (sample) => sample["stores-up"] },
-    {
-      name: "Regions without a leader",
-      tone: "second",
-      read: (sample) => sample["leaderless-regions"],
-    },
+  ];
+  /** @type {Series[]} */
+  const leaderless = [
+    { name: "Regions", tone: "first", read: (sample) => sample["leaderless-regions"] },
   ];
 
   const noRequests = "No requests in this time.";
   renderPlot("throughput", overview, throughput, rate, noRequests);
   renderPlot("latency", overview, latency, duration, noRequests);
   renderPlot("availability", overview, availability, count, "No store was up.", wholeTicks);
+  renderPlot("leaderless", overview, leaderless, count, "Every region had a leader.", wholeTicks);
 
   const notReported = "No store has reported it in this time.";
-  const cpu = seriesOfStores(overview.history, "cpu-millicores");
+  const cpu = seriesOfStores(overview, "cpu-millicores");
   renderPlot("cpu", overview, cpu, (millicores) => rounded(millicores / 1000), notReported);
 
-  const memory = seriesOfStores(overview.history, "memory-mib");
+  const memory = seriesOfStores(overview, "memory-mib");
   renderPlot("memory", overview, memory, (mib) => size(mib * 2 ** 20), notReported);
 }
 
@@ -206,7 +225,7 @@ const HEAT = { row: 15, left: 124, keyLength: 17 };
 const HEAT_SPACING_MS = 10_000;
 
 /** @type {(kind: "reads" | "writes", heatMap: HeatMap) => void} */
-export function renderHeatMap(kind, { starts, columns }) {
+function renderHeatMap(kind, { starts, columns }) {
   const [id, first, last] = [`hot-${kind}`, columns[0], columns.at(-1)];
   const max = Math.max(0, ...columns.flatMap((column) => column[kind]));
   if (!first || !last || max === 0) return fill(id, empty(`No region has had many ${kind}.`));
@@ -244,4 +263,13 @@ export function renderHeatMap(kind, { starts, columns }) {
   const attributes = { height: bottom + PLOT.bottom, role: "img", "aria-label": summary };
   const legend = html("p", "legend", html("span", "", "Peak ", html("b", "", rate(max))));
   fill(id, legend, svg("svg", attributes, ...cells, ...keys, ...timeAxis));
+}
+
+/** @type {(heatMap: HeatMap) => void} Most clusters have no hot range, and then no maps. */
+export function renderHeatMaps(heatMap) {
+  const loads = heatMap.columns.flatMap(({ reads, writes }) => [...reads, ...writes]);
+  byId("hot-ranges").hidden = loads.every((load) => load === 0);
+
+  renderHeatMap("reads", heatMap);
+  renderHeatMap("writes", heatMap);
 }

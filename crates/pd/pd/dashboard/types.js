@@ -28,14 +28,14 @@
 /**
  * @typedef {{verdict: string, regions: number, problems: string[], notes: string[],
  *   next: string[]}} Report
- * @typedef {{id: string, address: string, zone: ?string, state: string, replicas: number,
- *   leaders: ?number, available: number, capacity: number, version: string, commit: string,
- *   "started-ms": number, usage: ?Usage}} Store
+ * @typedef {{id: string, name: ?string, address: string, zone: ?string, state: string,
+ *   replicas: number, leaders: ?number, available: number, capacity: number, version: string,
+ *   release: string, "started-ms": number, usage: ?Usage}} Store
  * @typedef {{"cpu-millicores": number, cores: number, "resident-bytes": number,
  *   "memory-bytes": number}} Usage
  * @typedef {{"unix-ms": number, severity: string, text: string}} ClusterEvent
  * @typedef {{id: string, "unix-ms": number, "expires-ms": ?number}} Barrier
- * @typedef {{name: string, url: string, role: string, reachable: boolean}} Member
+ * @typedef {{name: string, server: string, url: string, role: string, reachable: boolean}} Member
  * @typedef {{id: string, start: string, end: string, leader: ?string,
  *   replicas: {store: string, down: boolean}[], bytes: number}} Region
  * @typedef {{"unix-ms": number, "reads-per-second": ?number, "writes-per-second": ?number,

@@ -4,6 +4,7 @@
 mod condition;
 mod history;
 mod member;
+mod names;
 mod survey;
 mod verdict;
 

@@ -163,6 +163,7 @@ async fn overview(http: &Http, range: TimeRange) -> HttpResult<Value> {
     let members = survey.members.iter().map(|it| {
         json!({
             "name": it.member.get_name(),
+            "server": survey.member_name(it),
             "url": it.member.get_client_urls().join(","),
             "role": match it.is_voter {
                 _ if it.member.get_member_id() == leader => "leader",
@@ -231,10 +232,12 @@ fn store(shared: &Shared, survey: &Survey, health: &StoreHealth) -> Value {
 
     json!({
         "id": id.to_string(),
+        "name": survey.server_name(id),
         "address": health.store.get_address(),
         "zone": health.label(zone_label(survey)),
         "state": health.status(),
         "version": health.store.get_version(),
+        "release": health.release(),
         "commit": health.store.get_git_hash(),
         "started-ms": health.store.get_start_timestamp().saturating_mul(1000),
         "usage": health.usage(),

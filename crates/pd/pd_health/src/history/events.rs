@@ -7,8 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Check, Job};
-use crate::survey::{StoreHealth, StoreStatus};
-use crate::{Condition, Verdict};
+use crate::survey::{StoreHealth, StoreStatus, Survey};
+use crate::verdict::member_name;
+use crate::{Condition, MemberHealth, Verdict};
+
+/// The conditions of single servers. Their events quote the problems, which name no key.
+const SERVER_CONDITIONS: [Condition; 10] = [
+    Condition::CERTIFICATE_EXPIRING,
+    Condition::CLOCK_SKEW,
+    Condition::GC_PAUSED,
+    Condition::LOW_SPACE,
+    Condition::MEMBER_UNHEALTHY,
+    Condition::REPLICA_CORRUPT,
+    Condition::REPLICA_STUCK,
+    Condition::SETTINGS_DIFFER,
+    Condition::SLOW_STORE,
+    Condition::WRITES_LOST,
+];
 
 /// How an event bears on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,18 +58,30 @@ impl Event {
 #[serde(rename_all = "kebab-case")]
 struct StoreFacts {
     address: String,
+    /// See [`Survey::server_name`].
+    #[serde(default)]
+    name: Option<String>,
     status: StoreStatus,
     version: String,
     started_at: i64,
 }
 
 impl StoreFacts {
-    fn of(health: &StoreHealth) -> StoreFacts {
+    fn of(health: &StoreHealth, survey: &Survey) -> StoreFacts {
         StoreFacts {
+            name: survey.server_name(health.store.get_id()).map(str::to_owned),
             address: health.store.get_address().to_owned(),
             status: health.status(),
-            version: health.store.get_version().to_owned(),
+            version: health.release().to_owned(),
             started_at: health.store.get_start_timestamp(),
+        }
+    }
+
+    /// Returns the subject of a sentence about the store.
+    fn title(&self, store_id: u64) -> String {
+        match &self.name {
+            Some(name) => format!("{name} (store {store_id})"),
+            None => format!("Store {store_id} at {}", self.address),
         }
     }
 }
@@ -66,14 +93,52 @@ pub(super) struct Facts {
     verdict: Option<Verdict>,
     /// By [`Condition::name`].
     conditions: BTreeSet<String>,
+    /// For each of [`SERVER_CONDITIONS`] that holds, its problems when it began.
+    details: BTreeMap<String, String>,
     stores: BTreeMap<u64, StoreFacts>,
     /// The names of PD's members.
     members: BTreeSet<String>,
+    /// The names of the servers that embed members, by the names of those.
+    member_servers: BTreeMap<String, String>,
     /// The titles of the jobs, by id.
     jobs: BTreeMap<String, String>,
 }
 
 type Changes = Vec<(Severity, String)>;
+
+/// Returns the problems of each of [`SERVER_CONDITIONS`], with the short names of the servers.
+fn details_of(check: &Check) -> BTreeMap<String, String> {
+    let Check { survey, report } = check;
+    let mut details = BTreeMap::new();
+
+    for (condition, problem) in report.problem_conditions.iter().zip(&report.problems) {
+        if SERVER_CONDITIONS.contains(condition) {
+            let problem = with_short_names(problem, survey);
+
+            details
+                .entry(condition.name.to_owned())
+                .and_modify(|earlier| *earlier = format!("{earlier}; {problem}"))
+                .or_insert(problem);
+        }
+    }
+    details
+}
+
+fn with_short_names(problem: &str, survey: &Survey) -> String {
+    let mut text = problem.to_owned();
+
+    for (store_id, health) in &survey.stores {
+        text = text.replace(
+            &health.name(),
+            &StoreFacts::of(health, survey).title(*store_id),
+        );
+    }
+    for member in &survey.members {
+        let short = format!("PD member {}", survey.member_name(member));
+        text = text.replace(&member_name(member), &short);
+    }
+    text
+}
 
 impl Facts {
     pub(super) fn of(check: &Check, jobs: &[Job]) -> Facts {
@@ -82,15 +147,43 @@ impl Facts {
         let conditions = report.conditions.iter().filter(|(_, count)| **count > 0);
         let stores = survey.stores.iter();
         let members = survey.members.iter().map(|health| health.member.get_name());
+        let with_server = |health: &MemberHealth| {
+            let server = survey.member_name(health);
+            (health.member.get_name().to_owned(), server.to_owned())
+        };
 
         Facts {
             verdict: Some(report.verdict),
             conditions: conditions.map(|(name, _)| (*name).to_owned()).collect(),
+            details: details_of(check),
             stores: stores
-                .map(|(id, health)| (*id, StoreFacts::of(health)))
+                .map(|(id, health)| (*id, StoreFacts::of(health, survey)))
                 .collect(),
             members: members.map(str::to_owned).collect(),
+            member_servers: survey.members.iter().map(with_server).collect(),
             jobs: BTreeMap::from_iter(jobs.iter().map(|job| (job.id.clone(), job.title.clone()))),
+        }
+    }
+
+    /// Keeps the details of the conditions that go on, so that the end of one repeats its start.
+    pub(super) fn with_first_details(mut self, before: &Facts) -> Facts {
+        for (condition, text) in &mut self.details {
+            if let Some(first) = before.details.get(condition) {
+                text.clone_from(first);
+            }
+        }
+        self
+    }
+
+    fn server_of<'a>(&'a self, member: &'a String) -> &'a String {
+        self.member_servers.get(member).unwrap_or(member)
+    }
+
+    /// Returns the sentence for a condition that holds.
+    fn describe(&self, condition: &Condition) -> String {
+        match self.details.get(condition.name) {
+            Some(details) => format!("{details}."),
+            None => condition.summary.to_owned(),
         }
     }
 
@@ -112,7 +205,7 @@ impl Facts {
 
     fn compare_stores(&self, before: &Facts, changes: &mut Changes) {
         for (id, store) in &self.stores {
-            let name = format!("Store {id} at {}", store.address);
+            let name = store.title(*id);
             let earlier = before.stores.get(id);
 
             if earlier.is_none_or(|earlier| earlier.started_at != store.started_at) {
@@ -135,7 +228,7 @@ impl Facts {
 
         for (id, store) in &before.stores {
             if !self.stores.contains_key(id) {
-                let text = format!("Store {id} at {} left the cluster.", store.address);
+                let text = format!("{} left the cluster.", store.title(*id));
                 changes.push((Severity::Info, text));
             }
         }
@@ -143,9 +236,11 @@ impl Facts {
 
     fn compare_members(&self, before: &Facts, changes: &mut Changes) {
         for name in self.members.difference(&before.members) {
+            let name = self.server_of(name);
             changes.push((Severity::Info, format!("{name} became a PD member.")));
         }
         for name in before.members.difference(&self.members) {
+            let name = before.server_of(name);
             changes.push((Severity::Info, format!("{name} is no longer a PD member.")));
         }
     }
@@ -164,12 +259,21 @@ impl Facts {
 
     fn compare_health(&self, before: &Facts, changes: &mut Changes) {
         for condition in Condition::ALL {
+            // The events of the stores say that, with their names.
+            if *condition == Condition::STORE_UNREACHABLE {
+                continue;
+            }
+
             let holds_in = |facts: &Facts| facts.conditions.contains(condition.name);
-            let summary = condition.summary;
 
             match (holds_in(before), holds_in(self)) {
-                (false, true) => changes.push((severity_of(condition.verdict), summary.to_owned())),
-                (true, false) => changes.push((Severity::Recovery, format!("Resolved: {summary}"))),
+                (false, true) => {
+                    changes.push((severity_of(condition.verdict), self.describe(condition)));
+                }
+                (true, false) => {
+                    let text = format!("Resolved: {}", before.describe(condition));
+                    changes.push((Severity::Recovery, text));
+                }
                 _ => {}
             }
         }
@@ -192,10 +296,13 @@ fn severity_of(verdict: Verdict) -> Severity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::survey::Reach;
+    use crate::verdict::evaluate;
 
     fn facts(status: StoreStatus, started_at: i64) -> Facts {
         let store = StoreFacts {
-            address: "kv-1:20160".to_owned(),
+            address: "kv-1.kv-peers:20160".to_owned(),
+            name: Some("kv-1".to_owned()),
             status,
             version: "8.5.5".to_owned(),
             started_at,
@@ -224,7 +331,7 @@ mod tests {
             .insert(Condition::PD_AT_RISK.name.to_owned());
 
         let expected = [
-            "Store 1 at kv-1:20160 is unreachable.",
+            "kv-1 (store 1) is unreachable.",
             "PD loses its quorum if one server fails.",
             "The cluster is at risk.",
         ];
@@ -236,8 +343,40 @@ mod tests {
         let before = facts(StoreStatus::Up, 100);
         let after = facts(StoreStatus::Up, 105);
 
-        let expected = ["Store 1 at kv-1:20160 started, with version 8.5.5."];
+        let expected = ["kv-1 (store 1) started, with version 8.5.5."];
         assert_eq!(texts(&before, &after), expected);
+    }
+
+    /// Returns the facts of a cluster whose only store has this percentage of its disk free.
+    fn facts_with_free_space(percent: u64) -> Facts {
+        let mut health = StoreHealth {
+            store: Default::default(),
+            stats: Default::default(),
+            reach: Reach::Running,
+        };
+        health.store.set_id(1);
+        health.store.set_address("kv-1.kv-peers:20160".to_owned());
+        health.stats.set_capacity(100);
+        health.stats.set_available(percent);
+
+        let survey = Survey {
+            stores: [(1, health)].into(),
+            ..Survey::default()
+        };
+        let report = evaluate(&survey);
+        Facts::of(&Check { survey, report }, &[])
+    }
+
+    #[test]
+    fn problem_of_a_server_names_it_at_both_ends() {
+        let roomy = facts_with_free_space(50);
+        let tight = facts_with_free_space(15);
+        let tighter = facts_with_free_space(10).with_first_details(&tight);
+
+        let problem = "kv-1 (store 1) has 15 % of its disk left.";
+        assert_eq!(texts(&roomy, &tight)[0], problem);
+        assert_eq!(tighter, tight);
+        assert_eq!(texts(&tighter, &roomy)[0], format!("Resolved: {problem}"));
     }
 
     #[test]

@@ -120,6 +120,11 @@ impl History {
     pub fn record(&mut self, began: Instant, check: &Check, jobs: &[Job], leader: &str) {
         let unix_ms = check.survey.unix_ms;
 
+        let mut members = check.survey.members.iter();
+        let leader = members
+            .find(|health| health.member.get_name() == leader)
+            .map_or(leader, |health| check.survey.member_name(health));
+
         // Checks run concurrently. An older one that ends late would undo the events of a newer.
         match self.recorded_at {
             Some(recorded_at) if began < recorded_at => return,
@@ -138,6 +143,7 @@ impl History {
 
     fn record_facts(&mut self, unix_ms: u64, facts: Facts) {
         let before = self.facts.take().unwrap_or_default();
+        let facts = facts.with_first_details(&before);
 
         for event in facts.events_since(&before, unix_ms) {
             self.add_event(event);

@@ -53,6 +53,9 @@ pub struct Report {
     pub conditions: BTreeMap<&'static str, u64>,
     /// The stores that do not respond.
     pub unreachable_stores: Vec<u64>,
+    /// The condition of each of `problems`.
+    #[serde(skip)]
+    pub(crate) problem_conditions: Vec<Condition>,
 }
 
 /// The findings so far.
@@ -124,6 +127,7 @@ pub fn evaluate(survey: &Survey) -> Report {
             .chain(&survey.leaderless)
             .map(|it| it.count)
             .sum(),
+        problem_conditions: Vec::from_iter(found.problems.iter().map(|(condition, ..)| *condition)),
         problems: found.problems.into_iter().map(|(.., text)| text).collect(),
         notes: found.notes,
         next: found.next,
@@ -217,7 +221,7 @@ fn regions(count: u64) -> String {
     }
 }
 
-fn member_name(health: &MemberHealth) -> String {
+pub(crate) fn member_name(health: &MemberHealth) -> String {
     let (name, urls) = (health.member.get_name(), health.member.get_client_urls());
     format!("PD member {name} at {}", urls.join(","))
 }
