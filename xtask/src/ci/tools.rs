@@ -15,7 +15,7 @@ use crate::setup::{self, Machine};
 use crate::test::Selection;
 
 /// The variables of programs that neither Debian nor conda-forge offers.
-const NEVER_INSTALLED: [&str; 9] = [
+const NEVER_INSTALLED: [&str; 11] = [
     "BR",
     "GO_TPC",
     "GO_YCSB",
@@ -23,8 +23,10 @@ const NEVER_INSTALLED: [&str; 9] = [
     "SCHEMATHESIS",
     "TICDC",
     "TIDB_SERVER",
+    "TIKV_PD_SERVER",
     "TIKV_RELEASED_SERVER",
     "TIKV_TEST_PD_CTL",
+    "TIUP",
 ];
 
 /// Programs from conda-forge: the variable for the path, the program, and its package.

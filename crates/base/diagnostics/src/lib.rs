@@ -1,6 +1,7 @@
 //! Crate root: the modules, and the revision of the build.
 #![doc = include_str!("../README.md")]
 
+mod cgroup;
 mod log_search;
 mod profile;
 mod server_info;
@@ -8,6 +9,12 @@ mod service;
 
 pub use profile::cpu_profile;
 pub use service::service;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cgroup::memory_limit;
+}
 
 /// What a server reports as its `git_hash`: the value of `TIKV_BUILD_GIT_HASH` during the build, or
 /// else the version of the package.

@@ -1,6 +1,7 @@
 //! The hardware, the load and the kernel settings of the host, under TiKV's names.
 //!
-//! Sizes are bytes, and a `-percent` is a fraction. What the host does not reveal is left out.
+//! Sizes are bytes, and a `-percent` is a fraction. What the host does not reveal is left out. The
+//! memory is that of the process's cgroup, if it has a limit.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,8 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvproto::diagnosticspb::{ServerInfoItem, ServerInfoType};
+use procfs::process::Process;
 use procfs::{CpuInfo, Current as _, CurrentSI as _, KernelStats, LoadAverage, Meminfo};
 use runtime::Runtime;
+
+use crate::cgroup;
 
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 const SYSCTL: &str = "/proc/sys/";
@@ -242,13 +246,43 @@ async fn add_load(items: &mut Items, runtime: &Runtime) {
             items.add(("cpu", "cpu"), key, format!("{load:.2}"));
         }
     }
-    if let Ok(it) = Meminfo::current() {
-        items.add_space(
-            ("memory", "virtual"),
-            it.mem_total,
-            it.mem_available.unwrap_or(it.mem_free),
-        );
-        items.add_space(("memory", "swap"), it.swap_total, it.swap_free);
+    if let Ok(host) = Meminfo::current() {
+        let memory = Memory::of_process(&host);
+
+        items.add_space(("memory", "virtual"), memory.total, memory.free);
+        items.add_space(("memory", "swap"), host.swap_total, host.swap_free);
+    }
+}
+
+/// The bytes that the process may use, and how many of them it has left.
+#[derive(Debug, PartialEq, Eq)]
+struct Memory {
+    total: u64,
+    free: u64,
+}
+
+impl Memory {
+    fn of_process(host: &Meminfo) -> Memory {
+        let of_host = Memory {
+            total: host.mem_total,
+            free: host.mem_available.unwrap_or(host.mem_free),
+        };
+
+        // The cgroup's own count includes the page cache, which the kernel gives back.
+        let pages = Process::myself().and_then(|process| process.statm());
+        let resident_bytes = pages.map_or(0, |pages| pages.resident * procfs::page_size());
+
+        of_host.within(cgroup::memory_limit(), resident_bytes)
+    }
+
+    fn within(self, limit: Option<u64>, resident_bytes: u64) -> Memory {
+        match limit {
+            Some(limit) if limit < self.total => Memory {
+                total: limit,
+                free: self.free.min(limit.saturating_sub(resident_bytes)),
+            },
+            _ => self,
+        }
     }
 }
 
@@ -261,8 +295,9 @@ pub(crate) async fn collect(kind: ServerInfoType, runtime: &Runtime) -> Vec<Serv
         add_processor(&mut items);
         add_disks(&mut items);
         add_interfaces(&mut items);
-        if let Ok(memory) = Meminfo::current() {
-            items.add(("memory", "memory"), "capacity", memory.mem_total);
+        if let Ok(host) = Meminfo::current() {
+            let capacity = Memory::of_process(&host).total;
+            items.add(("memory", "memory"), "capacity", capacity);
         }
     }
     if wants(ServerInfoType::LoadInfo) {
@@ -288,6 +323,19 @@ mod tests {
     use test_case::test_case;
 
     use super::*;
+
+    #[test_case(None, Memory { total: 100, free: 60 }; "no limit")]
+    #[test_case(Some(u64::MAX), Memory { total: 100, free: 60 }; "no limit in cgroup v1")]
+    #[test_case(Some(30), Memory { total: 30, free: 20 }; "limit")]
+    #[test_case(Some(90), Memory { total: 90, free: 60 }; "host has less left")]
+    fn memory_is_that_of_the_cgroup(limit: Option<u64>, expected: Memory) {
+        let host = Memory {
+            total: 100,
+            free: 60,
+        };
+
+        assert_eq!(host.within(limit, 10), expected);
+    }
 
     #[test_case(ServerInfoType::HardwareInfo, "net lo ip 127.0.0.1", "load1")]
     #[test_case(ServerInfoType::LoadInfo, "memory virtual used-percent 0.", "sysctl")]

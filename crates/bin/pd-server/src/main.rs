@@ -135,6 +135,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     };
     let mut startup = pd_group::Startup::default();
     startup.initial_cluster = settings.members.initial;
+    startup.waits_for_init = settings.members.waits_for_init;
     startup.force_new_cluster = settings.members.force_new_cluster;
     startup.settings = settings.first;
     startup.data_files = directory.files.clone();

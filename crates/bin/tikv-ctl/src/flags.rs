@@ -27,8 +27,8 @@ use clap_complete::Shell;
 use online_config::ReadableDuration;
 
 use self::cluster::{
-    CompactArgs, ConfigOp, DecommissionArgs, DestroyRangeArgs, DrainArgs, InitArgs, LocksArgs,
-    MembersOp, Place, RecoverArgs, RegionsArgs, WaitArgs,
+    CompactArgs, ConfigOp, DecommissionArgs, DestroyRangeArgs, DrainArgs, HandBackArgs, InitArgs,
+    LocksArgs, MembersOp, Place, RecoverArgs, RegionsArgs, TakeOverArgs, WaitArgs,
 };
 use self::data::{RawOp, TxnOp};
 
@@ -222,6 +222,20 @@ pub(crate) enum Command {
     /// loss of disks, run `recover` on the remaining servers instead.
     #[command(after_help = INIT_EXAMPLES)]
     Init(InitArgs),
+    /// Move a cluster from TiKV's PD to the empty pd-servers of --pd
+    ///
+    /// Start them with --wait-for-init, add them to --pd-endpoints of every store, and stop all
+    /// clients. The command fences TiKV's PD for good, copies its data, and compares what both
+    /// report. If it is interrupted, run it again, or undo it with `hand-back`.
+    #[command(after_help = TAKE_OVER_EXAMPLES)]
+    TakeOver(TakeOverArgs),
+    /// Return a cluster from the pd-servers of --pd to the PD of TiKV that it was taken over from
+    ///
+    /// Start the members of TiKV's PD, and stop all clients. The command fences the pd-servers,
+    /// copies their data, and compares what both report. If it is interrupted, run it again, or
+    /// undo it with `take-over`.
+    #[command(after_help = HAND_BACK_EXAMPLES)]
+    HandBack(HandBackArgs),
     /// Recover from the permanent loss of a quorum: of PD, of regions, or of both
     ///
     /// Start all surviving servers first. The command shows what may be lost, and asks before each
@@ -407,6 +421,12 @@ const REGIONS_EXAMPLES: &str = "Examples:
 
 const INIT_EXAMPLES: &str = "Examples:
   tikv-ctl --pd 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 init";
+
+const TAKE_OVER_EXAMPLES: &str = "Examples:
+  tikv-ctl --pd 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379 take-over --from 10.0.0.1:2379 --dry-run";
+
+const HAND_BACK_EXAMPLES: &str = "Examples:
+  tikv-ctl --pd 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379 hand-back --to 10.0.0.1:2379 --dry-run";
 
 const DECOMMISSION_EXAMPLES: &str = "Examples:
   tikv-ctl decommission 4                    remove store 4 and wait until it is empty

@@ -17,6 +17,7 @@ use clap::FromArgMatches as _;
 
 use crate::commands::bulk;
 use crate::commands::cluster::placement::{RegionReport, StoreReport, StoresReport};
+use crate::commands::cluster::takeover::{hand_back, take_over};
 use crate::commands::cluster::{decommission, drain, init, members, playground, recover, verdict};
 use crate::commands::data::operations::{self, Data};
 use crate::commands::data::{shell, watch};
@@ -134,6 +135,12 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         if let Command::Init(args) = command {
             return init::run(&args, style, &target).await;
+        }
+        if let Command::TakeOver(args) = command {
+            return take_over::run(&args, style, &target).await;
+        }
+        if let Command::HandBack(args) = command {
+            return hand_back::run(&args, style, &target).await;
         }
         if let Command::Decommission(args) = command {
             return decommission::run(&args, style, &target).await;
@@ -269,6 +276,8 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         | Command::Regions(_)
         | Command::Playground(_)
         | Command::Init(_)
+        | Command::TakeOver(_)
+        | Command::HandBack(_)
         | Command::Decommission(_)
         | Command::Recover(_)
         | Command::Drain(_)

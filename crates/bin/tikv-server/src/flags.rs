@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use online_config::ReadableSize;
-use server::config::{Config, NodeConfig};
+use server::config::{Config, EmbeddedPdConfig, NodeConfig};
 
 /// A TiKV-compatible key-value server. Without flags it runs as a single node with an embedded
 /// placement driver (PD).
@@ -214,6 +214,11 @@ impl Flags {
             config.pd.join.clear();
             config.pd.initial_cluster.clear();
             config.pd.endpoints = self.pd_endpoints;
+
+            // TiUP checks a file with `--pd ""`, before it knows where PD runs.
+            if self.config_check && config.pd.endpoints == [""] {
+                config.pd.endpoints = vec![EmbeddedPdConfig::default().addr];
+            }
         }
         config.server.labels.extend(self.labels);
     }

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::internal::STORE_GENERATION_PREFIX;
 use engine_traits::KvEngine;
 use node_config::{Error, Result};
 use parking_lot::Mutex;
@@ -234,7 +235,7 @@ impl Generations {
 }
 
 fn name_in_pd(store_id: u64) -> String {
-    format!("store-generation-{store_id}")
+    format!("{STORE_GENERATION_PREFIX}{store_id}")
 }
 
 /// Returns the last generation that the store has reported to PD, or 0.

@@ -4,7 +4,6 @@
 mod api;
 mod backup;
 mod base;
-mod cgroup;
 mod change_feed;
 mod controller;
 mod deprecated;

@@ -3,7 +3,7 @@
 //! `DEFAULT` is created at bootstrap and always exists. A keyspace is never removed; its final
 //! state is tombstone, so ids and names are never reused.
 
-mod bounds;
+pub(crate) mod bounds;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -27,6 +27,10 @@ pub use oracle::{Oracle, Reset};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::keyspaces::bounds::bound as keyspace_bound;
+    pub use crate::oracle::BOUND_KEY as TSO_BOUND_KEY;
+    pub use crate::state::gc::saved_safe_point_key;
+
     /// The ids that PD skips when it continues from a stale copy of its data, or from none.
     pub const ID_MARGIN: u64 = 100_000_000;
 }

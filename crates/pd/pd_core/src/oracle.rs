@@ -22,7 +22,8 @@ use crate::gc::Moment;
 use crate::metrics::{TSO_EVENTS, TSO_TIMESTAMPS};
 use crate::tso::{self, Allocation, BoundWrite, TICK_MS, Timestamp, Tso};
 
-pub(crate) const BOUND_KEY: &[u8] = b"tso_bound";
+/// The metadata key of the bound, in milliseconds.
+pub const BOUND_KEY: &[u8] = b"tso_bound";
 pub(crate) const PAUSES_KEY: &[u8] = b"tso_pauses";
 
 /// See [`first_timestamp`].

@@ -2,7 +2,7 @@
 //!
 //! Planning takes `&self`. Only [`PdState::apply`] modifies the state, and it cannot fail.
 
-mod gc;
+pub(crate) mod gc;
 mod load;
 
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};

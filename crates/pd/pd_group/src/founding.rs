@@ -12,8 +12,8 @@
 //! A server that does not respond may have the data of a cluster. So wiped servers wait for it,
 //! even if they are a majority, and then join it.
 //!
-//! Servers that are all wiped cannot tell that from a first start. So they can be set to cast the
-//! first vote only after `tikv-ctl init`.
+//! Servers that are all wiped cannot tell that from a first start. So they can be set to take these
+//! steps only while `tikv-ctl init` runs against one of them.
 
 /// What an empty server does next.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,20 +23,12 @@ pub(crate) enum Decision<'a> {
     Found,
 }
 
-/// Whether a server may cast the first vote of its list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FirstVote {
-    Allowed,
-    AwaitsInit,
-}
-
 /// `empty` has the name and the vote of every empty server that responds, `me` included. `listed`
 /// is the number of servers in the list.
 pub(crate) fn decide<'a>(
     me: &str,
     empty: &[(&'a str, Option<&'a str>)],
     listed: usize,
-    first_vote: FirstVote,
 ) -> Decision<'a> {
     let vote_of = |name: &str| {
         empty
@@ -47,16 +39,12 @@ pub(crate) fn decide<'a>(
     let is_majority = |count: usize| count * 2 > listed;
     let candidates = empty.iter().filter(|(name, vote)| *vote == Some(name));
 
-    // A vote of another server shows that `init` has reached that one.
-    let has_begun = empty.iter().any(|(_, vote)| vote.is_some());
-    let may_vote = empty.len() == listed && (has_begun || first_vote == FirstVote::Allowed);
-
     let next = match vote_of(me) {
         None => empty
             .iter()
             .map(|(name, _)| *name)
             .min()
-            .filter(|_| may_vote),
+            .filter(|_| empty.len() == listed),
         Some(vote) if vote != me => vote_of(vote).filter(|theirs| *theirs < vote),
         Some(_) if is_majority(empty.iter().filter(|(_, it)| *it == Some(me)).count()) => {
             return Decision::Found;
@@ -82,12 +70,6 @@ mod tests {
             let rng = Rng::from_seed(seed);
             let listed = 1 + rng.below(5) as usize;
             let (mut votes, mut founders) = (vec![None; listed], Vec::new());
-            // `init` may have reached only one server.
-            let allowed_count = 1 + rng.below(listed as u64) as usize;
-            let first_vote = |server: usize| match server >= listed - allowed_count {
-                true => FirstVote::Allowed,
-                false => FirstVote::AwaitsInit,
-            };
 
             for step in 0..200 {
                 let me = rng.below(listed as u64) as usize;
@@ -99,7 +81,7 @@ mod tests {
                     .filter(is_seen)
                     .map(|it| (NAMES[it], votes[it]))
                     .collect();
-                match decide(NAMES[me], &seen, listed, first_vote(me)) {
+                match decide(NAMES[me], &seen, listed) {
                     _ if founders.contains(&me) => {}
                     Decision::Wait => {}
                     Decision::Vote(name) => votes[me] = Some(name),
@@ -114,32 +96,12 @@ mod tests {
     fn wiped_majority_waits_for_the_silent_server() {
         let empty = [("a", None), ("b", None)];
 
-        assert_eq!(decide("a", &empty, 3, FirstVote::Allowed), Decision::Wait);
-    }
-
-    #[test]
-    fn wholly_wiped_list_waits_for_init() {
-        let empty = [("a", None), ("b", None)];
-
-        assert_eq!(
-            decide("a", &empty, 2, FirstVote::AwaitsInit),
-            Decision::Wait
-        );
-        assert_eq!(
-            decide("a", &empty, 2, FirstVote::Allowed),
-            Decision::Vote("a")
-        );
+        assert_eq!(decide("a", &empty, 3), Decision::Wait);
     }
 
     #[test]
     fn a_wiped_member_alone_founds_nothing() {
-        assert_eq!(
-            decide("a", &[("a", None)], 3, FirstVote::Allowed),
-            Decision::Wait
-        );
-        assert_eq!(
-            decide("a", &[("a", Some("a"))], 2, FirstVote::Allowed),
-            Decision::Wait
-        );
+        assert_eq!(decide("a", &[("a", None)], 3), Decision::Wait);
+        assert_eq!(decide("a", &[("a", Some("a"))], 2), Decision::Wait);
     }
 }

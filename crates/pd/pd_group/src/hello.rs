@@ -3,7 +3,7 @@
 //! Every server responds itself, on both its ports, with or without metadata or a leader. An
 //! address proves nothing, so the caller goes by the ids in the response.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, MemberHost};
@@ -47,6 +47,11 @@ pub(crate) struct Hello {
     pub(crate) member_urls: Vec<String>,
     /// The client URL of the server that is to found the cluster: see `founding`.
     pub(crate) vote: Option<String>,
+    /// Whether the server may not found a cluster now, for lack of a running `tikv-ctl init`.
+    pub(crate) awaits_init: bool,
+    /// In a request: the URLs of `join` and `initial-cluster` of a leader that looks for the empty
+    /// servers with the same ones. Any other server ignores the request.
+    pub(crate) calls_servers_of: Option<BTreeSet<String>>,
     /// In a request: whether the caller expects a member of its cluster at this address.
     pub(crate) expects_member: bool,
     /// In a response: whether the caller has been removed from the group.
@@ -116,6 +121,8 @@ mod tests {
             "generations": {"4": 12},
             "member-urls": ["http://127.0.0.1:2379"],
             "vote": "http://127.0.0.1:2379",
+            "awaits-init": true,
+            "calls-servers-of": ["http://127.0.0.1:2379"],
             "expects-member": true,
             "is-removed": true,
             "invites": true,

@@ -6,6 +6,7 @@ mod channels;
 mod contacts;
 mod deprecated;
 mod directory;
+mod fence;
 mod follower;
 mod force;
 mod founding;
@@ -25,6 +26,7 @@ mod running;
 mod server;
 mod settings;
 mod startup_checks;
+mod transfer_api;
 mod transport;
 mod watchdog;
 

@@ -1,5 +1,5 @@
 //! What every PD server serves itself, in any role and without a leader: `Hello`, its own state,
-//! and the requests that found or force a new cluster.
+//! and the requests that found or force a new cluster. `transfer_api` adds its routes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 
 use crate::hello::{self, Hello};
 use crate::roster::Roster;
-use crate::running::Force;
-use crate::{force, records};
+use crate::running::{Force, Interruption};
+use crate::{fence, force, records, transfer_api};
 
 pub(crate) fn hello_service<E: KvEngine>(roster: &Arc<Roster<E>>) -> grpcio::Service {
     // gRPC may keep a handler after its server has ended, and the roster keeps the engine open.
@@ -48,18 +48,23 @@ pub(crate) fn routes<E: KvEngine>(roster: &Arc<Roster<E>>) -> Router {
         .route("/pd/api/v1/admin/init", post(init))
         .route("/pd/api/v1/member/self", get(show))
         .route("/pd/api/v1/admin/unsafe/force-new-cluster", post(force))
+        .merge(transfer_api::routes())
         .with_state(Arc::clone(roster))
 }
 
-fn respond(result: Result<Value>) -> Response {
+pub(crate) fn respond(result: Result<Value>) -> Response {
     match result {
         Ok(value) => axum::Json(value).into_response(),
+        Err(Error::Stopped) => {
+            let reason = "this server is not the PD leader, or is changing its role";
+            (StatusCode::SERVICE_UNAVAILABLE, axum::Json(reason)).into_response()
+        }
         Err(error) => (StatusCode::BAD_REQUEST, axum::Json(error.to_string())).into_response(),
     }
 }
 
 /// Returns the server's copy of the metadata, which is empty if it has none.
-fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
+pub(crate) fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
     Ok(match force::has_replica(engine)? {
         true => records::store(engine),
         false => EngineMetaStore::new(engine.clone()),
@@ -74,6 +79,9 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
     let metadata = metadata(roster.engine())?;
     let has_metadata = pd::restore::is_bootstrapped(&metadata)?;
     let floors = pd::restore::stored_floors(&metadata)?.max(roster.local.floors());
+
+    let fence = fence::token(&metadata)?;
+    let copy_id = transfer_api::copy_id(&metadata)?;
 
     let stores = metadata.scan(b"store/")?.into_iter();
     let status_addresses: Vec<String> = stores
@@ -90,13 +98,17 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         "cluster-id": roster.identity.cluster_id,
         "member-id": roster.identity.member_id,
         "name": roster.me().get_name(),
-        "has-leader": has_leader,
+        "has-leader": has_leader && fence.is_none(),
         "has-metadata": has_metadata,
         "is-changing-role": is_changing_role,
         "log": status.map_or((0, 0), |status| (status.hard_state.commit, status.log.1)),
         "floors": floors,
         "member-urls": roster.member_urls(),
         "status-addresses": status_addresses,
+        "displaced-cluster": roster.displaced_cluster(),
+        "awaits-import": transfer_api::awaits_import(roster),
+        "copy-id": copy_id,
+        "fence": fence,
     }))
 }
 
@@ -107,10 +119,12 @@ fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         return Err(Error::Refused(reason));
     }
 
-    roster
-        .local
-        .has_received_init
-        .store(true, Ordering::Relaxed);
+    if let Some(older) = roster.displaced_cluster() {
+        let reason = format!("servers of cluster {older} look for their PD here");
+        return Err(Error::Refused(reason));
+    }
+
+    roster.local.record_init();
     Ok(json!("This server may now found a cluster."))
 }
 
@@ -192,11 +206,11 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
     }
 
     let (done, result) = oneshot::channel();
-    roster.local.request_force(Force {
+    roster.local.interrupt(Interruption::Force(Force {
         cluster_id,
         floors,
         done,
-    });
+    }));
     result.await.map_err(|_| Error::Stopped)?;
     Ok(json!("This server is now the only PD member."))
 }

@@ -2,7 +2,8 @@
 //!
 //! Each time it becomes leader it starts a PD instance from the committed metadata, as after a
 //! restart. It stops the instance when it loses the leadership or a write fails, because the
-//! instance then no longer knows what has been written.
+//! instance then no longer knows what has been written. Behind a [fence](crate::fence), the leader
+//! starts no instance.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use raftstore::{Config, Event, SnapshotFiles, states};
 use runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use tokio::sync::watch;
 
+use crate::fence::{self, FenceRequests};
 use crate::metadata::{Metadata, REGION};
 use crate::watchdog::until_stuck;
 
@@ -121,7 +123,15 @@ impl<E: KvEngine> Member<E> {
     /// Passes on the errors of [`RaftEngine::start`].
     pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
         let on_corrupt = start.config.on_fatal.clone();
-        Member::start_with(start, DataFiles::default(), on_corrupt, runtime)
+        let fence_requests = FenceRequests::default();
+
+        Member::start_with(
+            start,
+            DataFiles::default(),
+            on_corrupt,
+            fence_requests,
+            runtime,
+        )
     }
 
     /// Like [`Member::start`], but reports the quarantine of the Raft peer to `on_corrupt`.
@@ -129,6 +139,7 @@ impl<E: KvEngine> Member<E> {
         start: Start<E, L>,
         data_files: DataFiles,
         on_corrupt: pd::FatalHandler,
+        fence_requests: FenceRequests,
         runtime: &Runtime,
     ) -> raftstore::Result<Self> {
         let mut options = raftkv::Options::default();
@@ -173,6 +184,7 @@ impl<E: KvEngine> Member<E> {
             runtime: runtime.clone(),
             roles,
             instance,
+            fence_requests,
         };
         drop(runtime.spawner.spawn(lead.run(stopped)));
         Ok(Member {
@@ -223,6 +235,7 @@ struct LeaderTask<E: KvEngine> {
     /// The current term if this member is the leader.
     roles: watch::Receiver<Option<NonZeroU64>>,
     instance: watch::Sender<Option<Arc<PdInstance>>>,
+    fence_requests: FenceRequests,
 }
 
 impl<E: KvEngine> LeaderTask<E> {
@@ -253,9 +266,27 @@ impl<E: KvEngine> LeaderTask<E> {
         }
     }
 
-    /// Runs PD in `term` until a write fails or the leadership is in doubt. `failed_in` is the last
-    /// term in which PD has failed to start.
+    /// `failed_in` is the last term in which PD has failed to start.
     async fn serve(&self, term: NonZeroU64, failed_in: &mut Option<NonZeroU64>) {
+        if let Err(error) = self.run_instance(term).await
+            && failed_in.replace(term) != Some(term)
+        {
+            tracing::warn!(%error, "failed to start as PD leader");
+        }
+
+        self.runtime.timer.sleep(PAUSE).await;
+    }
+
+    /// Runs PD in `term` until a write fails, the leadership is in doubt, or the fence changes.
+    async fn run_instance(&self, term: NonZeroU64) -> pd::Result<()> {
+        let metadata = Arc::new(Metadata::open(self.engine.clone(), term, self.id).await?);
+
+        if fence::token(&*metadata)?.is_some() {
+            let request = self.fence_requests.next().await;
+            request.apply(&*metadata, &self.runtime.clock).await;
+            return Ok(());
+        }
+
         let (failed, until_failed) = shutdown_pair();
         let failed = Arc::new(failed);
         let config = PdConfig {
@@ -265,29 +296,28 @@ impl<E: KvEngine> LeaderTask<E> {
             }),
             ..self.config.clone()
         };
-        let started = async {
-            let metadata = Arc::new(Metadata::open(self.engine.clone(), term, self.id).await?);
-            let instance = PdInstance::start_shared(&config, metadata.clone(), &self.runtime);
-            pd::Result::Ok((instance.await?, metadata))
-        };
-        match started.await {
-            Ok((instance, metadata)) => {
-                tracing::info!(member_id = self.id, term, "became PD leader");
-                self.instance.send_replace(Some(Arc::new(instance)));
-                let stuck = until_stuck(&self.engine, &*metadata, &self.runtime.timer);
-                if let Either::Right(_) = select(until_failed.wait(), Box::pin(stuck)).await {
-                    tracing::warn!(
-                        term,
-                        "PD leader cannot confirm its leadership, and stops serving"
-                    );
-                }
+
+        let instance = PdInstance::start_shared(&config, metadata.clone(), &self.runtime).await?;
+        let instance = Arc::new(instance);
+        tracing::info!(member_id = self.id, term, "became PD leader");
+        self.instance.send_replace(Some(Arc::clone(&instance)));
+
+        let stuck = Box::pin(until_stuck(&self.engine, &*metadata, &self.runtime.timer));
+        let fence_request = Box::pin(self.fence_requests.next());
+
+        match select(select(until_failed.wait(), stuck), fence_request).await {
+            Either::Left((Either::Left(_), _)) => {}
+            Either::Left((Either::Right(_), _)) => tracing::warn!(
+                term,
+                "PD leader cannot confirm its leadership, and stops serving"
+            ),
+            Either::Right((request, _)) => {
+                self.instance.send_replace(None);
+                instance.stopped().await;
+                request.apply(&*metadata, &self.runtime.clock).await;
             }
-            Err(error) if failed_in.replace(term) != Some(term) => {
-                tracing::warn!(%error, "failed to start as PD leader");
-            }
-            Err(_) => {}
         }
-        self.runtime.timer.sleep(PAUSE).await;
+        Ok(())
     }
 }
 

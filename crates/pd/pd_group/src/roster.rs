@@ -31,7 +31,7 @@ use crate::directory::Identity;
 use crate::hello::Hello;
 use crate::metadata::REGION;
 use crate::running::Local;
-use crate::{member, records};
+use crate::{fence, local_api, member, records};
 
 /// The Raft peer responds within this time unless its disk hangs.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
@@ -168,6 +168,7 @@ impl<E: KvEngine> Roster<E> {
                 .unwrap_or_default(),
             member_urls: self.member_urls(),
             vote: self.local.vote.lock().clone(),
+            awaits_init: self.local.awaits_init(),
             ..Hello::default()
         }
     }
@@ -182,7 +183,13 @@ impl<E: KvEngine> Roster<E> {
     /// Responds to the `Hello` of another server.
     pub(crate) fn respond(&self, theirs: &Hello) -> Hello {
         let (mut ours, ours_id) = (self.hello(), self.identity.cluster_id);
-        if theirs.cluster_id == ours_id {
+        if let Some(urls) = &theirs.calls_servers_of {
+            if ours_id == 0 && *urls == self.local.configured_urls() {
+                let mut contacts = self.contacts.lock();
+                contacts.record_urls(theirs, self.clock.now());
+                contacts.record_displaced(theirs.cluster_id, self.clock.now());
+            }
+        } else if theirs.cluster_id == ours_id {
             self.record(theirs);
             ours.is_removed = records::has_left(&self.engine, theirs.member_id) == Ok(true);
             let admits = self.serving.lock().as_ref().map(|(_, it)| Arc::clone(it));
@@ -525,8 +532,18 @@ impl<E: KvEngine> Roster<E> {
         self.unreachable_since.lock().clear();
     }
 
+    fn is_fenced(&self) -> bool {
+        let token = local_api::metadata(&self.engine).and_then(|store| fence::token(&store));
+
+        matches!(token, Ok(Some(_)))
+    }
+
     /// Returns a message for operators that explains why there is no leader.
     pub(crate) fn why_no_leader(&self) -> String {
+        if self.is_fenced() {
+            return fence::REASON.to_owned();
+        }
+
         if self
             .region
             .get()

@@ -49,4 +49,8 @@ pub mod internal {
 
     /// The prefix of the names in PD's global configuration that record an unfinished restore.
     pub const RESTORE_PREFIX: &str = "tikv-ctl-restore-";
+
+    /// The prefix of the names in PD's global configuration that have the generation of a store's
+    /// data directory. It is followed by the store id.
+    pub const STORE_GENERATION_PREFIX: &str = "store-generation-";
 }

@@ -128,6 +128,11 @@ impl Cluster {
         Ok(self.pd.get_tso(1).await?)
     }
 
+    /// Returns a new id from PD.
+    pub(crate) async fn new_id(&self) -> anyhow::Result<u64> {
+        Ok(self.pd.alloc_id(1).await?)
+    }
+
     /// Returns the key prefix of a keyspace. `mode` is `r` for raw keys and `x` for transactional
     /// keys.
     pub(crate) async fn keyspace_prefix(&self, mode: u8, name: &str) -> anyhow::Result<Vec<u8>> {
@@ -176,7 +181,7 @@ impl Drop for Cluster {
     }
 }
 
-fn certificates(target: &Target) -> security::Config {
+pub(super) fn certificates(target: &Target) -> security::Config {
     let text = |path: &Option<std::path::PathBuf>| {
         path.as_ref()
             .map(|path| path.display().to_string())

@@ -30,6 +30,21 @@ pub(crate) struct PdSelf {
     pub(crate) floors: Floors,
     pub(crate) member_urls: Vec<String>,
     pub(crate) status_addresses: Vec<String>,
+    /// An older cluster that expects one of its members at the address of this server.
+    pub(crate) displaced_cluster: Option<u64>,
+    /// Whether it is an empty `pd-server` that founds no cluster by itself.
+    pub(crate) awaits_import: bool,
+    /// The import from which its metadata descends.
+    pub(crate) copy_id: Option<u64>,
+    /// The token of the fence in its metadata.
+    pub(crate) fence: Option<u64>,
+}
+
+impl PdSelf {
+    /// Returns whether the server is this project's, and so has the route.
+    pub(crate) fn is_own_kind(&self) -> bool {
+        self.member_id.is_some()
+    }
 }
 
 /// The highest id and timestamp that a server knows to be allocated.

@@ -9,6 +9,40 @@ pub(crate) struct InitArgs {
     /// How long to wait for the servers
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(crate) wait: ReadableDuration,
+    /// Found no cluster after this time, such as 2030-01-02T15:04:05Z; for a job that may run again
+    #[arg(long, value_name = "DATE")]
+    pub(crate) not_after: Option<jiff::Timestamp>,
+}
+
+/// The arguments of `take-over`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct TakeOverArgs {
+    /// Client addresses of TiKV's PD
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    pub(crate) from: Vec<String>,
+    #[command(flatten)]
+    pub(crate) options: MoveOptions,
+}
+
+/// The arguments of `hand-back`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct HandBackArgs {
+    /// Client addresses of TiKV's PD
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    pub(crate) to: Vec<String>,
+    #[command(flatten)]
+    pub(crate) options: MoveOptions,
+}
+
+/// The options of a move between two PDs, in either direction.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct MoveOptions {
+    /// Convert everything, show what forbids the move and what it leaves behind, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// How long to wait until the other PD serves and reports the same
+    #[arg(long, value_name = "TIME", default_value = "5m")]
+    pub(crate) wait: ReadableDuration,
 }
 
 /// The arguments of `decommission`.

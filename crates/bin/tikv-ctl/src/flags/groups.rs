@@ -12,6 +12,7 @@ pub(crate) const GROUPS: &[(&str, &str)] = &[
         "Cluster",
         "status playground init store members drain decommission recover config metrics",
     ),
+    ("Migration", "take-over hand-back"),
     ("Data", "raw txn shell watch"),
     (
         "Backups and bulk data",

@@ -123,3 +123,16 @@ fn port_in_use_is_reported_with_its_flag() {
         assert!(stderr.contains(&format!("with {taken_flag}")), "{stderr}");
     }
 }
+
+#[test]
+fn empty_pd_endpoint_is_accepted_only_in_a_check() {
+    let home = tempfile::TempDir::new().unwrap();
+    let as_tiup_passes = ["--pd", "", "--data-dir", home.path().to_str().unwrap()];
+
+    let (status, _, stderr) = run(&[&["--config-check"], &as_tiup_passes[..]].concat());
+    assert_eq!(status, 0, "{stderr}");
+
+    let (status, _, stderr) = run(&as_tiup_passes);
+    assert_eq!(status, 1);
+    assert!(stderr.contains("pd.endpoints"), "{stderr}");
+}

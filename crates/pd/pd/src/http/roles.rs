@@ -10,7 +10,9 @@ use super::{ROUTES, http_error};
 
 /// The paths that every member serves itself, and that are not in [`ROUTES`].
 const MEMBER_ROUTES: &[(&str, HttpRule)] = &[
+    ("/pd/api/v1/admin/fence/{token}", HttpRule::ADMIN),
     ("/pd/api/v1/admin/init", HttpRule::ADMIN),
+    ("/pd/api/v1/admin/metadata", HttpRule::ADMIN),
     ("/pd/api/v1/admin/unsafe/force-new-cluster", HttpRule::ADMIN),
     ("/pd/api/v1/debug/pprof/profile", HttpRule::ADMIN),
     ("/pd/api/v1/member/self", HttpRule::TOOLS),

@@ -43,7 +43,7 @@ impl Keyspaces {
 }
 
 /// The first key of a keyspace, as regions have it.
-fn bound(mode: u8, id: u32) -> Vec<u8> {
+pub fn bound(mode: u8, id: u32) -> Vec<u8> {
     let [_, high, middle, low] = id.to_be_bytes();
     let mut key = Vec::new();
     encode_bytes(&mut key, &[mode, high, middle, low]);

@@ -172,7 +172,7 @@ impl PdState {
             return changes;
         };
         let mut request = PutRequest::default();
-        request.set_key(scoped_path(scope, SAVED_SAFE_POINT).into_bytes());
+        request.set_key(saved_safe_point_key(scope).into_bytes());
         request.set_value(txn.to_string().into_bytes());
         match self.etcd.plan_put(&request) {
             Ok((copy, _)) => changes.extend(copy.into_iter().map(Change::Etcd)),
@@ -182,6 +182,11 @@ impl PdState {
         }
         changes
     }
+}
+
+/// Returns the etcd key under which clients read the txn safe point of a scope.
+pub fn saved_safe_point_key(scope: u32) -> String {
+    scoped_path(scope, SAVED_SAFE_POINT)
 }
 
 /// Returns the etcd path for a scope.

@@ -16,6 +16,8 @@ use pd::stores::Condition;
 use pd::{MemberHealth, PdInstance, Result};
 
 use super::Leader;
+use crate::channels::address;
+use crate::hello::Hello;
 use crate::reconcile::{Action, Location, MemberState, next_action};
 use crate::records;
 
@@ -172,6 +174,7 @@ impl<E: KvEngine> Leader<E> {
         let members: Vec<_> = probed.iter().map(state).collect();
         let now = self.member.runtime.clock.unix_nanos().cast_signed();
         self.greet_silent_servers(&stores, now);
+        self.call_empty_founders();
         let spare = stores.iter().filter(|store| {
             waits
                 && Condition::of(store, now) == Condition::Up
@@ -204,10 +207,42 @@ impl<E: KvEngine> Leader<E> {
             .filter_map(StoreProfile::of)
             .flat_map(|it| it.pd_urls)
         {
-            let (hello, channels) = (self.roster.hello(), Arc::clone(&self.channels));
-            let greeting = async move { drop(hello.send(&channels, &url).await) };
-            drop(self.member.runtime.spawner.spawn(greeting));
+            self.greet_in_background(self.roster.hello(), url);
         }
+    }
+
+    /// Tells the servers of the configured list where PD is. If all of them have lost their data,
+    /// and PD has moved to servers that came later, they know only each other.
+    fn call_empty_founders(&self) {
+        let configured = self.roster.local.configured_urls();
+        let members = self.roster.members().unwrap_or_default();
+
+        let member_urls = members.iter().flat_map(|member| {
+            member
+                .get_client_urls()
+                .iter()
+                .chain(member.get_peer_urls())
+        });
+        let member_addresses = Vec::from_iter(member_urls.map(|url| address(url)));
+
+        for url in configured.iter().cloned() {
+            if member_addresses.contains(&address(&url)) {
+                continue;
+            }
+
+            let hello = Hello {
+                calls_servers_of: Some(configured.clone()),
+                ..self.roster.hello()
+            };
+            self.greet_in_background(hello, url);
+        }
+    }
+
+    fn greet_in_background(&self, hello: Hello, url: String) {
+        let channels = Arc::clone(&self.channels);
+        let greeting = async move { drop(hello.send(&channels, &url).await) };
+
+        drop(self.member.runtime.spawner.spawn(greeting));
     }
 
     /// Promotes the learners that can vote. The caller holds the lock for membership changes.

@@ -265,8 +265,13 @@ impl<E: KvEngine> Running<E> {
         let mut runtime = self.runtime.clone();
         runtime.clock = roster.cluster_clock();
 
-        let member =
-            Member::start_with(start, data_files.clone(), self.on_corrupt(roster), &runtime);
+        let member = Member::start_with(
+            start,
+            data_files.clone(),
+            self.on_corrupt(roster),
+            self.local.fence_requests.clone(),
+            &runtime,
+        );
         member.map_err(|error| failed(&error))
     }
 

@@ -6,14 +6,17 @@
 //! - From then on it is a member of a Raft group (`membership`).
 //! - A removed member exits, or if it is embedded, starts over without metadata.
 //! - A forced new cluster makes a server of any role standalone.
+//! - An import makes a server without metadata standalone, behind a [fence](crate::fence).
 
 mod membership;
 mod standalone;
 mod waiting;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use cluster_control::Floors;
 use data_files::internal::Obsolete;
@@ -23,12 +26,14 @@ use futures::future::{Either, FutureExt as _, select};
 use grpcio::Environment;
 use kvproto::pdpb;
 use parking_lot::Mutex;
+use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use pd::{Backend, Error, PdConfig, PdInstance, Port, Result, member_info};
-use runtime::{Runtime, Shutdown};
+use runtime::{Instant, Runtime, Shutdown};
 use tokio::sync::{Notify, watch};
 
 use crate::channels::{Channels, address};
 use crate::directory::{self, Identity, file_error};
+use crate::fence::FenceRequests;
 use crate::follower::Follower;
 use crate::removed::Rejection;
 use crate::roster::Roster;
@@ -39,11 +44,27 @@ use crate::{force, local_api, member_dir, records, startup_checks};
 /// A disk is almost full with less than this free, and less than a fifth of its capacity.
 const FREE_BYTES_MIN: u64 = 160 << 20;
 
+/// `tikv-ctl init` repeats its request while it runs. One that has failed must not found a cluster
+/// later, when the servers with the data happen to be down.
+const INIT_VALIDITY: Duration = Duration::from_secs(5);
+
 /// An operator's request to force a new cluster.
 pub(crate) struct Force {
     pub(crate) cluster_id: u64,
     pub(crate) floors: Floors,
     pub(crate) done: oneshot::Sender<()>,
+}
+
+/// An operator's request to fill an empty server with the metadata of another PD.
+pub(crate) struct Import {
+    pub(crate) batch: MetaBatch,
+    pub(crate) done: oneshot::Sender<Result<()>>,
+}
+
+/// A request that rewrites the metadata, and so must end the server's role first.
+pub(crate) enum Interruption {
+    Force(Force),
+    Import(Import),
 }
 
 /// The state of a PD server that outlives its roles.
@@ -53,8 +74,10 @@ pub(crate) struct Local {
     pub(crate) channels: Arc<Channels>,
     /// See `founding`.
     pub(crate) vote: Mutex<Option<String>>,
-    /// Whether `tikv-ctl init` has reached this process.
-    pub(crate) has_received_init: AtomicBool,
+    /// See [`Startup::waits_for_init`].
+    waits_for_init: bool,
+    /// When `tikv-ctl init` has last reached this process.
+    init_received_at: Mutex<Option<Instant>>,
     pub(crate) host: Option<Arc<dyn Host>>,
     /// The URLs of `join` and `initial-cluster`.
     configured: Vec<String>,
@@ -63,8 +86,9 @@ pub(crate) struct Local {
     has_known_leader: AtomicBool,
     /// Whether this process has forced a new cluster.
     has_forced: AtomicBool,
-    force: Mutex<Option<Force>>,
-    forced: Notify,
+    interruption: Mutex<Option<Interruption>>,
+    interrupted: Notify,
+    pub(crate) fence_requests: FenceRequests,
     /// Whether the host lets this server become a member.
     is_admitted: watch::Sender<bool>,
     /// Whether the server is a member, or has found since its admission that it is not wanted.
@@ -75,7 +99,7 @@ impl Local {
     fn new(
         runtime: &Runtime,
         channels: Channels,
-        host: Option<Arc<dyn Host>>,
+        startup: &Startup,
         configured: Vec<String>,
     ) -> Arc<Local> {
         Arc::new(Local {
@@ -83,14 +107,16 @@ impl Local {
             runtime: runtime.clone(),
             channels: Arc::new(channels),
             vote: Mutex::default(),
-            has_received_init: AtomicBool::new(false),
-            host,
+            waits_for_init: startup.waits_for_init,
+            init_received_at: Mutex::default(),
+            host: startup.host.clone(),
             configured,
             is_low_on_space: AtomicBool::new(false),
             has_known_leader: AtomicBool::new(false),
             has_forced: AtomicBool::new(false),
-            force: Mutex::default(),
-            forced: Notify::new(),
+            interruption: Mutex::default(),
+            interrupted: Notify::new(),
+            fence_requests: FenceRequests::default(),
             is_admitted: watch::Sender::new(false),
             is_settled: watch::Sender::new(false),
         })
@@ -98,7 +124,24 @@ impl Local {
 
     #[cfg(test)]
     pub(crate) fn detached(runtime: &Runtime) -> Arc<Local> {
-        Local::new(runtime, Channels::detached(), None, Vec::new())
+        Local::new(
+            runtime,
+            Channels::detached(),
+            &Startup::default(),
+            Vec::new(),
+        )
+    }
+
+    pub(crate) fn record_init(&self) {
+        *self.init_received_at.lock() = Some(self.runtime.clock.now());
+    }
+
+    /// Returns whether the server may not found a cluster now, for lack of a running `init`.
+    pub(crate) fn awaits_init(&self) -> bool {
+        let received_at = *self.init_received_at.lock();
+        let now = self.runtime.clock.now();
+
+        self.waits_for_init && received_at.is_none_or(|at| now - at > INIT_VALIDITY)
     }
 
     pub(crate) fn is_embedded(&self) -> bool {
@@ -125,6 +168,10 @@ impl Local {
         self.host.as_ref().map(|it| it.floors()).unwrap_or_default()
     }
 
+    pub(crate) fn configured_urls(&self) -> BTreeSet<String> {
+        self.configured.iter().cloned().collect()
+    }
+
     /// Returns the configured URLs of other servers, and those that the host remembers.
     pub(crate) fn seeds(&self) -> Vec<String> {
         let remembered = self.host.iter().flat_map(|it| it.pd_urls());
@@ -135,9 +182,9 @@ impl Local {
         self.is_low_on_space.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn request_force(&self, force: Force) {
-        *self.force.lock() = Some(force);
-        self.forced.notify_one();
+    pub(crate) fn interrupt(&self, interruption: Interruption) {
+        *self.interruption.lock() = Some(interruption);
+        self.interrupted.notify_one();
     }
 
     pub(crate) async fn admit(&self) {
@@ -160,7 +207,7 @@ enum Exit {
     /// The metadata has changed, and with it the role.
     NextRole,
     Rejected(Rejection),
-    Force(Force),
+    Interrupted(Interruption),
 }
 
 pub(crate) struct Running<E> {
@@ -192,7 +239,7 @@ impl<E: KvEngine> Running<E> {
         let channels = Channels::new(&env, options.config.security.clone());
         let configured = [&options.join[..], &startup.initial_cluster].concat();
         Running {
-            local: Local::new(runtime, channels, startup.host.clone(), configured),
+            local: Local::new(runtime, channels, &startup, configured),
             settings: OnlineSettings::default(),
             port: None,
             peers: None,
@@ -243,14 +290,14 @@ impl<E: KvEngine> Running<E> {
             match exit {
                 Exit::Stop => return Ok(()),
                 Exit::NextRole => {}
-                Exit::Force(Force {
-                    cluster_id,
-                    floors,
-                    done,
-                }) => {
-                    self.force(cluster_id, floors)?;
+                Exit::Interrupted(Interruption::Force(force)) => {
+                    self.force(force.cluster_id, force.floors)?;
                     // The operator may have disconnected.
-                    let _ = done.send(());
+                    let _ = force.done.send(());
+                }
+                Exit::Interrupted(Interruption::Import(import)) => {
+                    // The operator may have disconnected.
+                    let _ = import.done.send(self.import(import.batch));
                 }
                 Exit::Rejected(reason) if self.local.is_embedded() => {
                     tracing::info!(%reason, "continuing without a PD member");
@@ -315,20 +362,33 @@ impl<E: KvEngine> Running<E> {
         )
     }
 
-    /// Runs `work` until it ends, the server stops, or an operator forces a new cluster.
+    fn import(&self, batch: MetaBatch) -> Result<()> {
+        let engine = &self.options.engine;
+
+        // The server may have joined a cluster since it accepted the request.
+        if !directory::is_new(engine)? {
+            return Err(Error::Refused("this server has metadata".to_owned()));
+        }
+
+        EngineMetaStore::new(engine.clone()).write(batch)?;
+        tracing::info!("imported the metadata of another PD");
+        Ok(())
+    }
+
+    /// Runs `work` until it ends, the server stops, or an operator's request interrupts it.
     async fn unless_interrupted<T>(
         &self,
         work: impl Future<Output = T>,
     ) -> std::result::Result<T, Exit> {
-        let forced = async {
+        let requested = async {
             loop {
-                self.local.forced.notified().await;
-                if let Some(force) = self.local.force.lock().take() {
-                    return Exit::Force(force);
+                self.local.interrupted.notified().await;
+                if let Some(interruption) = self.local.interruption.lock().take() {
+                    return Exit::Interrupted(interruption);
                 }
             }
         };
-        let interrupted = select(self.stop.wait().map(|()| Exit::Stop), Box::pin(forced));
+        let interrupted = select(self.stop.wait().map(|()| Exit::Stop), Box::pin(requested));
         match select(interrupted, Box::pin(work)).await {
             Either::Left((exit, _)) => Err(exit.factor_first().0),
             Either::Right((output, _)) => Ok(output),

@@ -1,27 +1,42 @@
 //! A standalone PD. Nothing is replicated, and it waits for no other server. On the first join
-//! request its metadata is converted to that of a member (`directory`).
+//! request its metadata is converted to that of a member (`directory`). Behind a fence, it only
+//! waits for the request that lifts it.
 
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use futures::future::{BoxFuture, FutureExt as _, ready};
+use futures::future::{BoxFuture, Either, FutureExt as _, ready, select};
 use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::pdpb;
 use parking_lot::Mutex;
+use pd::meta_store::EngineMetaStore;
 use pd::{Error, Frontend, Group, PdInstance, Result};
 use tokio::sync::Notify;
 
 use super::{Exit, Running};
 use crate::directory::{self, Identity};
+use crate::fence::{self, FenceRequest};
 use crate::leader::{conflict, has_room};
 use crate::registration::{self, permanent};
 use crate::removed::REMOVED;
 use crate::roster::Roster;
 use crate::{local_api, member_dir, records};
 
+/// Why a standalone PD stops serving.
+enum Outcome {
+    Exit(Exit),
+    Fence(FenceRequest),
+}
+
 impl<E: KvEngine> Running<E> {
     pub(super) async fn run_standalone(&mut self) -> Result<Exit> {
         let engine = self.options.engine.clone();
+
+        let store = EngineMetaStore::new(engine.clone());
+        if fence::token(&store)?.is_some() {
+            return self.run_fenced(&store).await;
+        }
+
         let instance = Arc::new(PdInstance::start(
             &self.options.config,
             engine.clone(),
@@ -33,18 +48,27 @@ impl<E: KvEngine> Running<E> {
             cluster_id: instance.cluster_id(),
             member_id: instance.member_id(),
         })?;
-        let exit = match self.peers.is_some() && self.local.configured.len() > 1 {
+        let outcome = match self.peers.is_some() && self.local.configured.len() > 1 {
             // The other servers of the initial cluster may know only the peer port.
-            true => Exit::NextRole,
+            true => Outcome::Exit(Exit::NextRole),
             false => self.serve_standalone(&instance, &roster).await?,
         };
         roster.set_serving(None);
-        if !matches!(exit, Exit::Stop) {
+        if !matches!(outcome, Outcome::Exit(Exit::Stop)) {
             // Calls wait until this server serves in its next role.
             self.follow(&roster)?;
         }
         instance.stopped().await;
         drop(instance);
+
+        let exit = match outcome {
+            Outcome::Exit(exit) => exit,
+            Outcome::Fence(request) => {
+                request.apply(&store, &self.runtime.clock).await;
+                return Ok(Exit::NextRole);
+            }
+        };
+
         if matches!(exit, Exit::NextRole) {
             roster.set_me(self.member_info(roster.identity.member_id)?);
             member_dir::clear(&self.options.folder)?;
@@ -53,12 +77,41 @@ impl<E: KvEngine> Running<E> {
         Ok(exit)
     }
 
-    /// Serves until another server asks to join and the peer port is open.
+    /// Waits until the fence is lifted.
+    async fn run_fenced(&mut self, store: &EngineMetaStore<E>) -> Result<Exit> {
+        self.open_for_clients()?;
+
+        // The other servers of the initial cluster look for this one at its peer port.
+        if self.startup.initial_cluster.len() > 1 {
+            self.open_for_members()?;
+        }
+
+        let cluster_id = fence::read_number(store, directory::CLUSTER_ID)?;
+        let roster = self.serve_as(Identity {
+            cluster_id: cluster_id.expect("an engine without a cluster id is new"),
+            member_id: 0,
+        })?;
+        self.report_started(&roster);
+        self.local.is_settled.send_replace(true);
+        tracing::warn!(reason = fence::REASON, "PD does not serve");
+
+        while fence::token(store)?.is_some() {
+            let next_request = self.local.fence_requests.next();
+
+            match self.unless_interrupted(next_request).await {
+                Ok(request) => request.apply(store, &self.runtime.clock).await,
+                Err(exit) => return Ok(exit),
+            }
+        }
+        Ok(Exit::NextRole)
+    }
+
+    /// Serves until another server asks to join and the peer port is open, or PD is to be fenced.
     async fn serve_standalone(
         &mut self,
         instance: &Arc<PdInstance>,
         roster: &Arc<Roster<E>>,
-    ) -> Result<Exit> {
+    ) -> Result<Outcome> {
         roster.set_seeds(vec![roster.me()]);
         let (weak, me, max) = (
             Arc::downgrade(instance),
@@ -85,11 +138,20 @@ impl<E: KvEngine> Running<E> {
         self.report_started(roster);
         self.local.is_settled.send_replace(true);
         loop {
-            if let Err(exit) = self.unless_interrupted(alone.wanted.notified()).await {
-                return Ok(exit);
+            let fence_request = Box::pin(self.local.fence_requests.next());
+            let join_request = Box::pin(alone.wanted.notified());
+
+            match self
+                .unless_interrupted(select(fence_request, join_request))
+                .await
+            {
+                Err(exit) => return Ok(Outcome::Exit(exit)),
+                Ok(Either::Left((request, _))) => return Ok(Outcome::Fence(request)),
+                Ok(Either::Right(_)) => {}
             }
+
             let Err(error) = self.open_for_members() else {
-                return Ok(Exit::NextRole);
+                return Ok(Outcome::Exit(Exit::NextRole));
             };
             if alone.error.lock().replace(error.to_string()).is_none() {
                 tracing::error!(%error, "failed to open the PD peer port, other members cannot join");

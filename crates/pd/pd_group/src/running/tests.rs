@@ -11,12 +11,12 @@ use futures::FutureExt as _;
 use kvproto::pdpb::GetMembersResponse;
 use runtime::Stepper;
 
-use super::Local;
+use super::{INIT_VALIDITY, Local};
 use crate::channels::Channels;
 use crate::directory::Identity;
 use crate::hello::Hello;
 use crate::roster::{Damage, Roster};
-use crate::server::Host;
+use crate::server::{Host, Startup};
 
 const CLUSTER_ID: u64 = 7;
 const STORE_ID: u64 = 4;
@@ -71,8 +71,11 @@ fn hello_from(member_id: u64, generation: u64) -> Hello {
 /// Returns the roster of a member whose engine is empty.
 fn roster_of(member_id: u64, stepper: &Stepper) -> Arc<Roster<MemEngine>> {
     let runtime = stepper.runtime();
-    let host: Arc<dyn Host> = Arc::new(FakeHost::default());
-    let local = Local::new(&runtime, Channels::detached(), Some(host), Vec::new());
+    let startup = Startup {
+        host: Some(Arc::new(FakeHost::default())),
+        ..Startup::default()
+    };
+    let local = Local::new(&runtime, Channels::detached(), &startup, Vec::new());
 
     let identity = Identity {
         cluster_id: CLUSTER_ID,
@@ -134,4 +137,26 @@ fn joining_member_reports_no_leader_that_has_gone_silent() {
 
     stepper.advance(Duration::from_secs(10));
     assert_eq!(roster.has_live_leader().now_or_never(), Some(false));
+}
+
+#[test]
+fn permission_of_init_expires() {
+    let stepper = Stepper::new(0);
+    let startup = Startup {
+        waits_for_init: true,
+        ..Startup::default()
+    };
+    let local = Local::new(
+        &stepper.runtime(),
+        Channels::detached(),
+        &startup,
+        Vec::new(),
+    );
+    assert!(local.awaits_init());
+
+    local.record_init();
+    assert!(!local.awaits_init());
+
+    stepper.advance(2 * INIT_VALIDITY);
+    assert!(local.awaits_init());
 }

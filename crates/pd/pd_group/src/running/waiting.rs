@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_control::Error as CallError;
@@ -21,7 +20,7 @@ use super::{Exit, Running};
 use crate::announcement::RETRY_INTERVAL;
 use crate::channels::address;
 use crate::directory::{self, Identity, file_error};
-use crate::founding::{Decision, FirstVote, decide};
+use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::local_api;
@@ -127,7 +126,7 @@ impl<E: KvEngine> Running<E> {
     }
 
     /// Installs the handlers of a server that is not a member, on the ports that are open.
-    fn serve_as(&self, identity: Identity) -> Result<Arc<Roster<E>>> {
+    pub(super) fn serve_as(&self, identity: Identity) -> Result<Arc<Roster<E>>> {
         let roster = self.roster(identity)?;
         self.follow(&roster)?;
         if self.peers.is_some() {
@@ -243,8 +242,8 @@ impl<E: KvEngine> Running<E> {
                     .map(|(url, error)| format!("{url}: {error}"))
                     .collect();
                 let hint = match (wanted, roster.displaced_cluster()) {
-                    (0, None) if self.first_vote() == FirstVote::AwaitsInit => {
-                        "if this is a new cluster, and not one that has lost its data, run: tikv-ctl init"
+                    (0, None) if hello.awaits_init => {
+                        "if this is a new cluster, and not one that has lost its data, run: tikv-ctl init; to replace TiKV's PD, run: tikv-ctl take-over"
                     }
                     (0, None) => "a new cluster needs all servers of its initial list",
                     (0, Some(_)) => {
@@ -255,14 +254,6 @@ impl<E: KvEngine> Running<E> {
                 tracing::warn!(?missing, hint, "waiting for other PD servers");
             }
             self.runtime.timer.sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    fn first_vote(&self) -> FirstVote {
-        if self.startup.waits_for_init && !self.local.has_received_init.load(Ordering::Relaxed) {
-            FirstVote::AwaitsInit
-        } else {
-            FirstVote::Allowed
         }
     }
 
@@ -297,12 +288,18 @@ impl<E: KvEngine> Running<E> {
         else {
             return Ok(false);
         };
+
+        // A vote is no permission: it may be left from the founding of a cluster that is lost.
+        if empty.values().all(|hello| hello.awaits_init) {
+            return Ok(false);
+        }
+
         let votes = empty
             .values()
             .filter_map(|it| Some((it.client_urls.first()?.as_str(), it.vote.as_deref())));
         let votes: Vec<_> = votes.collect();
 
-        match decide(name, &votes, empty.len() + missing, self.first_vote()) {
+        match decide(name, &votes, empty.len() + missing) {
             Decision::Vote(vote) => {
                 let path = self.file("vote");
                 let written = std::fs::File::create(&path).and_then(|mut file| {

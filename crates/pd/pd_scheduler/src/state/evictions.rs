@@ -70,6 +70,11 @@ impl Evictions {
         self.store_id_ranges.is_empty()
     }
 
+    /// Returns the evicted stores.
+    pub fn store_ids(&self) -> impl Iterator<Item = u64> {
+        self.store_id_ranges.keys().copied()
+    }
+
     pub(super) fn contains(&self, store_id: u64) -> bool {
         self.store_id_ranges.contains_key(&store_id)
     }

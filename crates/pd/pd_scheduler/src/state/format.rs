@@ -31,7 +31,7 @@ pub fn time(unix_seconds: i64) -> String {
 }
 
 /// Parses a duration such as `1h30m`, `10ms` or `1.5s`.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
+pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut sum = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {

@@ -144,6 +144,11 @@ impl Rule {
         (!self.labels.is_empty()).then_some(self)
     }
 
+    /// Returns whether one of its labels expires.
+    pub fn has_ttl(&self) -> bool {
+        self.labels.iter().any(|label| !label.ttl.is_empty())
+    }
+
     fn denies(&self, key: &str) -> bool {
         self.labels
             .iter()

@@ -23,7 +23,7 @@ pub struct StoreSettings {
 }
 
 /// A store limit. The numbers keep the form in which a client has sent them, such as `7` or `7.0`.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Limit {
     /// The peers per minute that may be added to the store.

@@ -55,6 +55,7 @@ mod operations;
 mod packages;
 mod pd_bad_input;
 mod pd_ctl;
+mod pd_fence;
 mod pd_members;
 mod pd_port;
 mod peer_port;

@@ -16,7 +16,7 @@ use crate::wire::pd_client_at;
 /// Timeout for a new PD leader on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn start(name: &str, join: &[&PdServer]) -> PdServer {
+pub(crate) async fn start(name: &str, join: &[&PdServer]) -> PdServer {
     let mut arguments = vec![
         format!("--name={name}"),
         "--peer-urls=http://127.0.0.1:0".to_owned(),
@@ -29,17 +29,25 @@ async fn start(name: &str, join: &[&PdServer]) -> PdServer {
 }
 
 /// A client that knows one member.
-struct Client {
+pub(crate) struct Client {
     pd: PdClient,
     cluster_id: u64,
 }
 
 impl Client {
-    async fn of(address: SocketAddr) -> Client {
+    pub(crate) async fn of(address: SocketAddr) -> Client {
         let pd = pd_client_at(&address.to_string());
         let mut client = Client { pd, cluster_id: 0 };
         client.cluster_id = client.members().await.get_header().get_cluster_id();
         client
+    }
+
+    /// Returns a client of the same cluster on a new connection, without a call.
+    pub(crate) fn reconnected(&self, address: SocketAddr) -> Client {
+        Client {
+            pd: pd_client_at(&address.to_string()),
+            cluster_id: self.cluster_id,
+        }
     }
 
     /// Gets the members, with retries like a real client: a change of leadership aborts a member's
@@ -64,7 +72,7 @@ impl Client {
         call?.await
     }
 
-    async fn timestamp(&self) -> grpcio::Result<u64> {
+    pub(crate) async fn timestamp(&self) -> grpcio::Result<u64> {
         let option = CallOption::default().timeout(Duration::from_secs(5));
         let (mut asking, mut responses) = self.pd.tso_opt(option)?;
         let mut request = TsoRequest::default();
@@ -79,14 +87,19 @@ impl Client {
         Ok((ts.get_physical() << 18 | ts.get_logical()).unsigned_abs())
     }
 
-    async fn id(&self) -> grpcio::Result<u64> {
+    pub(crate) async fn id(&self) -> grpcio::Result<u64> {
         let mut request = AllocIDRequest::default();
         request.mut_header().set_cluster_id(self.cluster_id);
-        Ok(self.pd.alloc_id_async(&request)?.await?.get_id())
+
+        let option = CallOption::default()
+            .timeout(time_limit(TIMEOUT))
+            .wait_for_ready(true);
+        let response = self.pd.alloc_id_async_opt(&request, option)?.await?;
+        Ok(response.get_id())
     }
 
     /// Retries until PD returns a timestamp and an id.
-    async fn until_served(&self) -> (u64, u64) {
+    pub(crate) async fn until_served(&self) -> (u64, u64) {
         let begun = Instant::now();
         let mut ticks = interval(Duration::from_millis(20));
         loop {
@@ -99,7 +112,7 @@ impl Client {
     }
 
     /// Waits until PD lists these members with a leader among them.
-    async fn until_members_are(&self, names: &[&str]) -> String {
+    pub(crate) async fn until_members_are(&self, names: &[&str]) -> String {
         let begun = Instant::now();
         let mut ticks = interval(Duration::from_millis(20));
         loop {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
 #![allow(clippy::disallowed_methods, reason = "they drive real processes")]
 
+mod br;
 mod checksums;
 mod cluster;
 mod dataset;
@@ -18,6 +19,9 @@ mod new_pd;
 mod recording;
 mod replicated;
 mod soak;
+mod takeover;
 mod tap;
+mod ticdc;
 mod tidb;
+mod tpcc;
 mod weights;

@@ -1,5 +1,5 @@
-//! Moves the stores under a TiDB from a separate PD to embedded members, without PD's data. These
-//! are the steps of `docs/start/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
+//! Moves the stores under a TiDB from a separate PD to embedded members, without PD's data, as
+//! after the loss of that PD.
 
 use std::process::{Command, Output};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_cluster::{Cluster, TikvServer};
+use test_cluster::{Cluster, Process, TikvServer};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -21,6 +21,15 @@ pub(crate) fn wait_until(goal: &str, mut is_reached: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "timed out waiting until {goal}");
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Sends SIGTERM, and waits until the process has exited.
+pub(crate) fn terminate(process: &mut Process) {
+    process.terminate().unwrap();
+
+    wait_until("the process has exited", || {
+        process.exit_status().unwrap().is_some()
+    });
 }
 
 /// Each server has a PD member and a replica of every region.

@@ -10,6 +10,8 @@ use test_cluster::{Process, free_address};
 
 use test_tools::mysql::Connection;
 
+use crate::replicated::terminate;
+
 const START_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// A running TiDB. Dropping it kills it, and removes its files unless the test is failing.
@@ -55,6 +57,11 @@ impl Tidb {
     /// Returns a directory for the files that statements read and write.
     pub(crate) fn directory(&self) -> &Path {
         self.home.path()
+    }
+
+    /// Stops TiDB gracefully, so that it deletes its keys in PD.
+    pub(crate) fn stop(mut self) {
+        terminate(&mut self.process);
     }
 
     /// Waits until TiDB accepts a connection.

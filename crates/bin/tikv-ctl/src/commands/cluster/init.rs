@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use runtime::Clock;
 use serde_json::json;
 
 use crate::connect::pd_http::addr_of;
@@ -35,7 +36,12 @@ pub(crate) async fn run(
             return Ok(ExitCode::SUCCESS);
         }
 
-        // A silent server may have the data of a cluster, and a permission outlasts this command.
+        if let Err(error) = check_is_new(args, &servers) {
+            progress.end();
+            return Err(error);
+        }
+
+        // A silent server may have the data of a cluster.
         let are_all_empty = servers.values().all(|server| server.cluster_id == 0);
         let obstacle = if !silent.is_empty() {
             format!("no response from {}", silent.join(", "))
@@ -61,6 +67,32 @@ pub(crate) async fn run(
             return Ok(ExitCode::from(INTERRUPTED));
         }
     }
+}
+
+/// Fails if empty servers may be those of a cluster that has lost its data.
+fn check_is_new(args: &InitArgs, servers: &BTreeMap<String, PdSelf>) -> anyhow::Result<()> {
+    let mut empty_servers = servers.values().filter(|server| server.cluster_id == 0);
+
+    if let Some(cluster_id) = empty_servers.find_map(|server| server.displaced_cluster) {
+        bail!(
+            "no cluster was founded: servers of cluster {cluster_id} look for their PD at these \
+             addresses; if its data is lost here, run on them: tikv-ctl recover"
+        );
+    }
+
+    let now_ms = Clock::system().unix_millis().cast_signed();
+    let are_all_empty = servers.values().all(|server| server.cluster_id == 0);
+
+    if let Some(not_after) = args.not_after
+        && not_after.as_millisecond() < now_ms
+        && are_all_empty
+    {
+        bail!(
+            "no cluster was founded: it is after {not_after}, so these servers may have lost \
+             their data; if the cluster is new, run init without --not-after"
+        );
+    }
+    Ok(())
 }
 
 fn silent_addresses<'a>(target: &'a Target, servers: &BTreeMap<String, PdSelf>) -> Vec<&'a str> {

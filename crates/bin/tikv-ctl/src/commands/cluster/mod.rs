@@ -8,4 +8,5 @@ pub(crate) mod members;
 pub(crate) mod placement;
 pub(crate) mod playground;
 pub(crate) mod recover;
+pub(crate) mod takeover;
 pub(crate) mod verdict;

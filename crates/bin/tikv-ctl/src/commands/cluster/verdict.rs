@@ -16,7 +16,7 @@ use crate::commands::cluster::heartbeats;
 use crate::connect::pd_api::{NOT_FOUND, PdApi};
 use crate::connect::pd_http::{PdEndpoints, addr_of};
 use crate::connect::status::Request;
-use crate::connect::survey;
+use crate::connect::survey::{self, PdSelf};
 use crate::flags::Target;
 
 /// The first request may be redirected to a leader that has just begun to hang.
@@ -135,6 +135,33 @@ fn without_pd(error: &anyhow::Error, target: &Target) -> Report {
     Report::down(problems, next)
 }
 
+/// Returns the report on servers that serve no cluster by intent: they are all empty, or fenced.
+fn without_cluster(servers: &BTreeMap<String, PdSelf>, target: &Target) -> Option<Report> {
+    if !servers.values().all(PdSelf::is_own_kind) {
+        return None;
+    }
+    let call = target.call();
+
+    if servers.values().any(|server| server.fence.is_some()) {
+        let problem = "PD is fenced: the cluster is moving, or has returned to TiKV's PD";
+        let next = format!("to complete or undo a move: {call} take-over, or hand-back");
+        return Some(Report::down(vec![problem.to_owned()], vec![next]));
+    }
+
+    let is_waiting = |server: &PdSelf| server.cluster_id == 0 && server.displaced_cluster.is_none();
+    if servers.len() < target.pd.len() || !servers.values().all(is_waiting) {
+        return None;
+    }
+
+    let problem = "no leader: the PD servers are empty, and wait for a cluster";
+    let next = vec![
+        format!("to found a new cluster: {call} init"),
+        format!("to replace TiKV's PD: {call} take-over"),
+        format!("if they have lost their data, and the stores have not: {call} recover"),
+    ];
+    Some(Report::down(vec![problem.to_owned()], next))
+}
+
 fn ask(target: &Target) -> anyhow::Result<Report> {
     const PATH: &str = "/pd/api/v1/cluster/health";
     let servers = survey::pd_servers(target, &target.pd, survey::GRACE)?;
@@ -153,6 +180,10 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
         return Ok(Report::down(vec![problem], vec![next.to_owned()]));
     }
     let has_leader = servers.values().any(|server| server.has_leader);
+    if !has_leader && let Some(report) = without_cluster(&servers, target) {
+        return Ok(report);
+    }
+
     let is_preferred = |url: &String| {
         servers
             .get(addr_of(url))

@@ -7,4 +7,4 @@ mod set;
 
 pub use self::bundle::{Bundle, RuleSpec};
 pub(crate) use self::layout::Layout;
-pub use self::set::{RuleSet, are_enabled, plan_edit};
+pub use self::set::{RuleSet, are_enabled, plan_edit, stale_rules};

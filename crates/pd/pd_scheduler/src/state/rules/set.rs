@@ -269,6 +269,23 @@ fn labeled_stores(state: &PdState) -> Vec<Store> {
     stores.collect()
 }
 
+/// Returns each stored rule that would be rejected now, such as one whose stores have left, with
+/// the reason.
+pub fn stale_rules(state: &PdState, cluster_id: u64) -> Result<Vec<String>> {
+    let stores = labeled_stores(state);
+    let allows_raw_keys = allows_raw_keys(state.etcd(), cluster_id)?;
+    let mut reasons = Vec::new();
+
+    for bundle in RuleSet::load(state.etcd(), cluster_id)?.bundles() {
+        for rule in &bundle.rules {
+            if let Err(reason) = rule.check(&stores, allows_raw_keys) {
+                reasons.push(format!("rule {}: {reason}", rule.name()));
+            }
+        }
+    }
+    Ok(reasons)
+}
+
 /// Plans a change of the rules. It takes effect as a whole, or is rejected.
 pub fn plan_edit(
     state: &PdState,

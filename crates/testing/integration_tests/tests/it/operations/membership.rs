@@ -148,6 +148,15 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
     site.assert_values("1");
 
     (0..3).for_each(|number| site.wipe(number));
+
+    // One server has crashed during the founding, and has kept only its vote.
+    site.restart(2);
+    site.until_logged(2, REMINDER);
+    site.kill(2);
+    let voter = &site.machines[2];
+    let vote = format!("http://{}", voter.pd);
+    std::fs::write(voter.dir.join("pd-member.vote"), vote).unwrap();
+
     (0..3).for_each(|number| site.restart(number));
 
     // A server that reaches all others reminds only after the time that a founding would take.
@@ -156,10 +165,46 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
         site.machines[0].log().lines().any(reaches_all)
     });
 
+    let (code, output) = site.ctl("init --not-after 2020-01-01T00:00:00Z");
+    assert!(code == 1 && output.contains("may have lost"), "{output}");
+
     for machine in &site.machines {
         let (_, body) = site.http(&machine.pd, "GET /pd/api/v1/member/self", "");
         assert!(body.contains(r#""cluster-id":0"#), "{body}");
     }
+}
+
+#[test]
+fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
+    let mut site = Site::new(0, 4);
+    let founders = site.pd_list(0..3);
+    let flags = format!("--initial-cluster {founders} --wait-for-init");
+
+    (0..3).for_each(|number| site.start(number, &flags));
+    site.run("init");
+    site.until_healthy();
+    site.start(3, &flags);
+    site.until_serving(3);
+
+    (0..3).for_each(|number| site.wipe(number));
+    (0..3).for_each(|number| site.restart(number));
+    site.until_logged(0, "servers of an existing cluster look for PD here");
+
+    let (code, output) = ctl(&founders, "init", "");
+    assert!(code == 1 && output.contains("tikv-ctl recover"), "{output}");
+
+    let (status, body) = site.http(&site.machines[0].pd, "POST /pd/api/v1/admin/init", "");
+    assert_eq!(status, 400, "{body}");
+
+    let survivor = &site.machines[3];
+    let stores = &survivor.status;
+    let recover = format!("recover --yes --allow-empty-ranges --stores {stores}");
+    let (code, output) = ctl(&survivor.pd.to_string(), &recover, "");
+    assert_eq!(code, 0, "{output}");
+
+    (0..3).for_each(|number| site.until_serving(number));
+    site.until_healthy();
+    assert_eq!(site.json("status")["servers"], 4);
 }
 
 #[test]
@@ -369,4 +414,28 @@ fn documented_deployment_commands_are_valid() {
             "{line}"
         );
     }
+}
+
+/// The last, optional step of `docs/start/coming-from-tikv.md`.
+#[test]
+fn embedded_members_replace_separate_ones_while_the_cluster_serves() {
+    let mut site = Site::new(3, 3);
+    site.start_separate();
+    let join = format!("--join {}", site.pd_list(0..3));
+
+    for store in 3..6 {
+        site.stop(store);
+        site.start(store, &join);
+        site.until_serving(store);
+    }
+
+    for pd in 0..3 {
+        site.until_healthy();
+        site.run(&format!("members remove pd{pd}"));
+        site.exit(pd);
+    }
+
+    site.until_healthy();
+    assert_eq!(site.members("answers"), [3, 4, 5]);
+    site.assert_values("1");
 }

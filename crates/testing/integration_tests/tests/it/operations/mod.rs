@@ -25,4 +25,5 @@ mod reused_address;
 mod sick_server;
 mod site;
 mod status;
+mod tiup;
 mod unapplied_log;

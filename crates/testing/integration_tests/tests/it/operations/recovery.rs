@@ -173,7 +173,7 @@ fn all_data_of_the_embedded_pd_is_lost() {
     assert_eq!(site.members("answers"), [0, 1, 2]);
 }
 
-/// The steps of `docs/start/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
+/// The separate PD is lost, with all its data.
 #[test]
 fn stores_move_from_a_separate_pd_to_embedded_members() {
     let mut site = Site::new(1, 3);

@@ -7,123 +7,21 @@
 //! 4. BR restores a third cluster to the middle of the run. Its tables must equal the first
 //!    cluster's at that time, and meet TPC-C's conditions.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use runtime::Rng;
-use test_cluster::{Process, free_address};
 use test_tools::mysql::Connection;
 use test_tools::skip::program;
 
 use super::jobs::Progress;
-use super::tpcc::{DATABASE, Tpcc};
 use super::{admin_check_tables, kill_one_server, soak_length};
+use crate::br::Br;
 use crate::replicated::{ReplicatedCluster, wait_until};
-use crate::tidb::Tidb;
+use crate::ticdc::Ticdc;
+use crate::tpcc::{self, DATABASE, Tpcc, digests};
 
-/// TiCDC needs a primary key, which TPC-C's history lacks. `go-tpc` keeps a table that exists.
-const CREATE_HISTORY: &str = "create table history (
-    h_c_id int not null, h_c_d_id int not null, h_c_w_id int not null, h_d_id int not null,
-    h_w_id int not null, h_date datetime, h_amount decimal(6, 2), h_data varchar(24),
-    row_id bigint auto_increment primary key)";
-
-const TPCC_TABLES: usize = 9;
 const SPLITS: [&str; 2] = [
     "split table stock between (1, 1) and (1, 100000) regions 9",
     "split table customer between (1, 1, 1) and (1, 10, 3000) regions 5",
 ];
-
-/// Runs a program, and returns its output. Fails unless it succeeds.
-#[track_caller]
-fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-
-    assert!(output.status.success(), "{command:?}: {text}");
-    text
-}
-
-/// Starts TiCDC, with one changefeed for all tables.
-fn start_ticdc(program: &Path, source: &ReplicatedCluster, target: &Tidb) -> Process {
-    let home = source.tidb.directory();
-    let address = free_address();
-    let pd_urls = source
-        .pd_endpoints()
-        .into_iter()
-        .map(|endpoint| format!("http://{endpoint}"));
-
-    let mut server = Command::new(program);
-    server.args(["server", "--pd", &Vec::from_iter(pd_urls).join(",")]);
-    server.arg(format!("--addr={address}"));
-    server.arg("--data-dir").arg(home.join("ticdc"));
-    let process = Process::spawn_command("cdc", server, &home.join("ticdc.log")).unwrap();
-
-    let mut create = Command::new(program);
-    create.args([
-        "cli",
-        "changefeed",
-        "create",
-        "--no-confirm",
-        "--changefeed-id=all",
-    ]);
-    create.arg(format!("--server=http://{address}"));
-    create.arg(format!("--sink-uri=mysql://root@{}/", target.address()));
-    wait_until("TiCDC has the changefeed", || {
-        create.output().unwrap().status.success()
-    });
-
-    process
-}
-
-struct Br {
-    program: PathBuf,
-    home: PathBuf,
-}
-
-impl Br {
-    fn storage(&self, name: &str) -> String {
-        format!("local://{}", self.home.join(name).display())
-    }
-
-    #[track_caller]
-    fn run(&self, pd_endpoints: &[String], words: &str) -> String {
-        let mut command = Command::new(&self.program);
-        command.args(words.split(' '));
-        command.args(["--pd", &pd_endpoints.join(",")]);
-
-        run(command.arg("--log-file").arg(self.home.join("br.log")))
-    }
-
-    /// Returns the last timestamp that the log can restore.
-    fn log_end(&self, pd_endpoints: &[String]) -> u64 {
-        let report = self.run(
-            pd_endpoints,
-            &format!("log metadata -s {}", self.storage("log")),
-        );
-
-        let (_, rest) = report.split_once("log-max-ts=").expect(&report);
-        rest.split(']').next().unwrap().parse().unwrap()
-    }
-}
-
-/// Returns the number of rows of each table of TPC-C, and a checksum of their values.
-fn digests(sql: &mut Connection) -> BTreeMap<String, Vec<String>> {
-    let columns = format!(
-        "select table_name, group_concat(column_name order by ordinal_position) \
-         from information_schema.columns where table_schema = '{DATABASE}' group by table_name"
-    );
-
-    let mut digests = BTreeMap::new();
-    for row in sql.run(&columns) {
-        let [table, columns] = <[String; 2]>::try_from(row).unwrap();
-        let digest = format!(
-            "select count(*), sum(crc32(concat_ws('|', {columns}))) from {DATABASE}.{table}"
-        );
-        digests.insert(table, sql.run(&digest).concat());
-    }
-    digests
-}
 
 fn count_regions(sql: &mut Connection) -> usize {
     sql.run("show table stock regions").len()
@@ -173,7 +71,8 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
 
     let (mut replica, replica_server) = source.start_second().unwrap();
     let mut replica_sql = replica.connect();
-    let ticdc = start_ticdc(&ticdc, &source, &replica);
+    let ticdc = Ticdc::start(&ticdc, &pd, source.tidb.directory());
+    ticdc.create_changefeed(&replica);
 
     let br = Br {
         program: br,
@@ -182,9 +81,7 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     let [log, full] = ["log", "full"].map(|name| br.storage(name));
     br.run(&pd, &format!("log start --task-name=all -s {log}"));
 
-    sql.run(&format!("create database {DATABASE}"));
-    sql.run(&format!("use {DATABASE}"));
-    sql.run(CREATE_HISTORY);
+    tpcc::create_for_ticdc(&mut sql);
 
     let tpcc = Tpcc::new(go_tpc.clone(), &source.tidb);
     tpcc.prepare();
@@ -209,7 +106,7 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     });
 
     let expected = digests(&mut sql);
-    assert_eq!(expected.len(), TPCC_TABLES);
+    assert_eq!(expected.len(), tpcc::TABLES);
     assert_eq!(digests(&mut replica_sql), expected);
     progress.report(&format!("TiCDC has replicated {expected:?}"));
     drop((ticdc, replica, replica_server));

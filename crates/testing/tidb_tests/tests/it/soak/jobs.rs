@@ -12,11 +12,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::tpcc;
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;
 use crate::replicated::wait_until;
 use crate::tidb::Tidb;
+use crate::tpcc;
 use test_tools::mysql::{Connection, Rows};
 
 const ROWS_PER_IMPORT: usize = 10_000;

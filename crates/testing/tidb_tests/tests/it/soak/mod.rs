@@ -9,7 +9,6 @@
 
 mod followers;
 mod jobs;
-mod tpcc;
 
 use std::sync::Arc;
 use std::thread;
@@ -18,8 +17,8 @@ use std::time::Duration;
 use runtime::Rng;
 
 use self::jobs::{LoadedTable, Progress, Worker};
-use self::tpcc::Tpcc;
 use crate::replicated::ReplicatedCluster;
+use crate::tpcc::{self, Tpcc};
 use crate::{dataset, gc};
 use test_tools::mysql::Connection;
 

@@ -162,6 +162,8 @@ impl Guide<'_> {
         target: &Target,
         survivors: &Survivors,
     ) -> anyhow::Result<Option<String>> {
+        survivors.ensure_no_tikv_pd(target)?;
+
         let cluster_id = survivors.cluster_id;
         let best = survivors
             .pds

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize;
 
+use crate::commands::cluster::takeover;
 use crate::connect::pd_http::addr_of;
 use crate::connect::status::{Request, Status};
 use crate::connect::survey::{self, Floors, PdSelf};
@@ -49,6 +50,19 @@ impl StoreSelf {
         );
         Ok(self.floors.tso_ms)
     }
+}
+
+/// The part of a store's `/config` that names its PD.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoreConfig {
+    pd: PdSection,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PdSection {
+    endpoints: Vec<String>,
 }
 
 /// The running servers of the cluster.
@@ -120,6 +134,24 @@ impl Survivors {
 
         let mut witnesses = witnesses.into_iter();
         witnesses.find_map(|(address, pd)| pd.has_leader.then_some(address))
+    }
+
+    /// Fails if the stores know TiKV's PD, and it runs. A recovered PD would be a second one.
+    pub(super) fn ensure_no_tikv_pd(&self, target: &Target) -> anyhow::Result<()> {
+        let status_addresses = Vec::from_iter(self.stores.keys().cloned());
+        let configs: BTreeMap<_, StoreConfig> =
+            survey::get_all(target, &status_addresses, "/config", GRACE)?;
+
+        let configured = configs.values().flat_map(|config| &config.pd.endpoints);
+        let remembered = self.stores.values().flat_map(|store| &store.pd_urls);
+        let urls = BTreeSet::from_iter(configured.chain(remembered).chain(&target.pd).cloned());
+
+        for (address, server) in survey::pd_servers(target, &Vec::from_iter(urls), GRACE)? {
+            if !server.is_own_kind() {
+                takeover::ensure_no_tikv_pd_has(self.cluster_id, &address, target)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn floors(&self) -> Floors {

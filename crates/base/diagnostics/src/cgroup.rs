@@ -76,8 +76,13 @@ fn lists_memory(list: &str) -> bool {
     list.split(',').any(|name| name == "memory")
 }
 
-/// Returns the limit in bytes, if there is one. `read` returns the contents of a file.
-pub(crate) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+/// Returns the limit in bytes, if there is one.
+pub fn memory_limit() -> Option<u64> {
+    find_limit(|path| std::fs::read_to_string(path).ok())
+}
+
+/// `read` returns the contents of a file.
+fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let mountinfo = read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
 
@@ -115,7 +120,7 @@ mod tests {
     use super::*;
 
     fn limit_with(files: &[(&str, &str)]) -> Option<u64> {
-        memory_limit(|wanted| {
+        find_limit(|wanted| {
             let (_, text) = files.iter().find(|(path, _)| Path::new(path) == wanted)?;
             Some(format!("{text}\n"))
         })
