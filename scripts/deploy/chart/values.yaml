@@ -92,7 +92,7 @@ logBackup:
   keySecretName: ""
   # How far back a restore can go, such as 7d. Empty keeps everything.
   retention: ""
-  # Further flags of `tikv-ctl log start`.
+  # Further flags of `tikv-ctl log start`. A running log keeps a --base-interval that is removed.
   extraArgs: []
 
 # What a Job from the CronJob RELEASE-restore restores. Nothing runs until you create that Job.

@@ -79,6 +79,7 @@ REJECTED = {
     r"labels.app\.kubernetes\.io/name=kv": "set by the chart",
     "enabled=false": "parent chart",
     "config.storage.data-dir=/data": "set by the chart",
+    "config.pd.embedded.force-new-cluster=true": "would split the cluster",
     "spread.zoneLabels=true,config.server.labels.rack=r1": "set by the chart",
 }
 
@@ -137,12 +138,12 @@ def check_pod_monitor() -> None:
 
 def check_server_config(values: str) -> None:
     """Requires that the server knows every key of the rendered configuration file."""
-    only_config_map = "--show-only=templates/configmap.yaml"
-    rendered = run("helm", "template", "kv", CHART, "--set", values, only_config_map)
+    only_servers = "--show-only=templates/statefulset.yaml"
+    rendered = run("helm", "template", "kv", CHART, "--set", values, only_servers)
 
     to_json = ["kubectl", "create", "--dry-run=client", "--output=json", "--filename=-"]
-    config_map = json.loads(run(*to_json, stdin=rendered))
-    Path("tikv.toml").write_text(config_map["data"]["tikv.toml"])
+    pod = json.loads(run(*to_json, stdin=rendered))["spec"]["template"]
+    Path("tikv.toml").write_text(pod["metadata"]["annotations"]["files/tikv.toml"])
 
     result = try_run("tikv-server", "--config=tikv.toml", "--config-check")
     require(result.returncode == 0 and not result.stderr, f"with {values}: {result.stderr}")

@@ -48,9 +48,8 @@ def prepare_all(control_plane: ControlPlane, pod: Object, sandbox: Sandbox) -> d
         directory = sandbox.directory / "volumes" / volume["name"]
         directory.mkdir(parents=True)
 
-        if source := volume.get("configMap"):
-            entries = control_plane.get(f"{NAMESPACE_PATH}/configmaps/{source['name']}")["data"]
-            files = {name: text.encode() for name, text in entries.items()}
+        if source := volume.get("downwardAPI"):
+            files = {item["path"]: annotation_of(pod, item).encode() for item in source["items"]}
             write_files(directory, files, source["defaultMode"], group)
 
         elif source := volume.get("secret"):
@@ -72,6 +71,12 @@ def prepare_all(control_plane: ControlPlane, pod: Object, sandbox: Sandbox) -> d
         directories[volume["name"]] = directory
 
     return directories
+
+
+def annotation_of(pod: Object, item: Object) -> str:
+    field_path = item["fieldRef"]["fieldPath"]
+    name = field_path.removeprefix("metadata.annotations['").removesuffix("']")
+    return str(pod["metadata"]["annotations"][name])
 
 
 def write_files(directory: Path, files: dict[str, bytes], mode: int, group: int) -> None:

@@ -19,7 +19,7 @@ The specification of a Job. `component` labels its pods, `args` is the command o
 {{- $root := .root }}
 {{- $jobs := $root.Values.jobs }}
 {{- $storage := .storage -}}
-backoffLimit: {{ .retries }}
+backoffLimit: 3
 # A pod that stays pending would otherwise hold back every later Job of its CronJob.
 activeDeadlineSeconds: {{ int $jobs.deadlineSeconds }}
 template:

@@ -4,7 +4,7 @@
 {{- /* The destination has the name of the Job, so a retry resumes the same backup. */}}
 {{- $destination := include "tikv.location" (dict "storage" $backup "name" "$(JOB_NAME)") }}
 {{- $args := list "backup" $destination }}
-{{- $job := dict "root" . "component" "backup" "args" $args "storage" $backup "retries" 3 -}}
+{{- $job := dict "root" . "component" "backup" "args" $args "storage" $backup -}}
 
 apiVersion: batch/v1
 kind: CronJob

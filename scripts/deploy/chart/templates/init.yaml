@@ -1,7 +1,10 @@
 {{- /* Only an installation founds a cluster. The next upgrade deletes this Job. */}}
 {{- if and .Release.IsInstall .Values.init }}
-{{- $args := list "init" (printf "--wait=%ds" (int .Values.jobs.deadlineSeconds)) }}
-{{- $job := dict "root" . "component" "init" "args" $args "storage" dict "retries" 3 -}}
+
+{{- /* A rollback to the first revision creates it again, with the time of the installation. */}}
+{{- $notAfter := dateInZone "2006-01-02T15:04:05Z" (now | dateModify "1h") "UTC" }}
+{{- $args := list "init" "--wait=1h" (print "--not-after=" $notAfter) }}
+{{- $job := dict "root" . "component" "init" "args" $args "storage" dict -}}
 
 apiVersion: batch/v1
 kind: Job

@@ -10,6 +10,6 @@
 {{- end }}
 
 {{- /* A retry resumes the restore. */}}
-{{- $job := dict "root" . "component" "restore" "args" $args "storage" $restore "retries" 3 }}
+{{- $job := dict "root" . "component" "restore" "args" $args "storage" $restore }}
 {{- include "tikv.jobTemplate" $job }}
 {{- end }}

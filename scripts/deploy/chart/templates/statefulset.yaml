@@ -30,8 +30,7 @@ spec:
         {{- include "tikv.labels" . | nindent 8 }}
         app.kubernetes.io/component: server
       annotations:
-        # A server reads its file at its start, so a change of the file must replace the pods.
-        checksum/config: {{ include "tikv.config" . | sha256sum | quote }}
+        {{- include "tikv.files" . | nindent 8 }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -140,9 +139,14 @@ spec:
         - name: tmp
           emptyDir: {}
         - name: config
-          configMap:
-            name: {{ .Release.Name }}
+          downwardAPI:
             defaultMode: 0555
+            items:
+              {{- range list "tikv.toml" "ctl" "check-config" }}
+              - path: {{ . }}
+                fieldRef:
+                  fieldPath: metadata.annotations['files/{{ . }}']
+              {{- end }}
         {{- with .Values.tls.secretName }}
         {{- include "tikv.secretVolume" (dict "name" "tls" "secretName" .) | nindent 8 }}
         {{- end }}

@@ -92,6 +92,9 @@
 {{- end }}
 
 {{- $userConfig := include "tikv.userConfig" . }}
+{{- if contains "pd.embedded.force-new-cluster" $userConfig }}
+  {{- fail "config.pd.embedded.force-new-cluster would split the cluster: use tikv-ctl recover" }}
+{{- end }}
 {{- range $key := $chartKeys }}
   {{- $keyOrItsTable := printf "(?m)^%s[ .]" (regexQuoteMeta $key) }}
   {{- if regexMatch $keyOrItsTable $userConfig }}
