@@ -70,7 +70,7 @@ impl Importer<'_> {
                 Err(error) if has_effect(&name) => {
                     self.findings.block(format!("{error}: change it"))
                 }
-                // The others have no effect here, which matters only if somebody has changed them.
+                // The others have no effect here, which matters only if they are not defaults.
                 Ok(setting) if settings::effective(&setting) == defaults => {}
                 unused => {
                     overrides.extend(unused.unwrap_or_default());

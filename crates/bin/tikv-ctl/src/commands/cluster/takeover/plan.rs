@@ -18,7 +18,7 @@ use crate::text::output::Output;
 
 /// Adds a blocker for each store that would not find the PD at `next_urls`.
 ///
-/// A fenced PD redirects nobody, and a store tries only its `--pd-endpoints` and known members.
+/// A fenced PD redirects no store, which tries only its `--pd-endpoints` and known members.
 pub(super) fn check_endpoints(
     findings: &mut Findings,
     stores: &[Store],

@@ -121,10 +121,10 @@ impl TikvPd {
         pd.fence_revision = fence.map(|entry| entry.mod_revision);
 
         match (pd.record.phase, pd.fence_revision) {
-            // Somebody has undone an unfinished takeover by hand, which is safe.
+            // The operator has undone an unfinished takeover by hand, which is safe.
             (Phase::Fenced, None) => pd.record.phase = Phase::Serving,
             (Phase::TakenOver | Phase::Returning, None) => bail!(
-                "somebody has removed the fence of TiKV's PD, so two PDs may give the same ids and \
+                "the fence of TiKV's PD has been deleted, so two PDs may give the same ids and \
                  timestamps: stop all its members now, and keep the cluster on its new PD"
             ),
             _ => {}
@@ -181,7 +181,7 @@ impl TikvPd {
 
     /// Keeps all members from becoming the leader. The present one goes on until its lease ends.
     pub(super) fn fence(&mut self, unix_seconds: i64) -> anyhow::Result<()> {
-        // A leader whose key somebody has deleted goes on serving, and its lease is unknown.
+        // A leader whose key was deleted by hand goes on serving, and its lease is unknown.
         let leader = self.etcd.get(&self.leader_key())?.context(
             "nothing was changed, because TiKV's PD has no leader key: restart its leader",
         )?;
@@ -305,11 +305,13 @@ fn get_members(etcd: &Etcd) -> anyhow::Result<GetMembersResponse> {
 }
 
 fn fence_value() -> Vec<u8> {
-    let mut nobody = Member::default();
-    nobody.set_name(FENCE_NAME.to_owned());
+    let mut placeholder = Member::default();
+    placeholder.set_name(FENCE_NAME.to_owned());
     // The ids of members are hashes.
-    nobody.set_member_id(1);
-    nobody.mut_client_urls().push(FENCE_URL.to_owned());
+    placeholder.set_member_id(1);
+    placeholder.mut_client_urls().push(FENCE_URL.to_owned());
 
-    nobody.write_to_bytes().expect("it has no required field")
+    placeholder
+        .write_to_bytes()
+        .expect("it has no required field")
 }
