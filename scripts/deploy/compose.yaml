@@ -6,7 +6,7 @@
 name: tikv
 
 x-server: &server
-  image: tikv-server:0.1.0
+  image: tikv-server:0.1.4
   # No registry has this image: build it with `cargo xtask image`.
   pull_policy: never
   restart: unless-stopped

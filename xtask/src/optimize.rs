@@ -49,7 +49,14 @@ pub(crate) fn optimize(machine: &Machine) -> anyhow::Result<()> {
 
 /// Builds the server, and `others` in release mode. Returns a directory with all of them.
 pub(crate) fn build_programs(machine: &Machine, others: &[&str]) -> anyhow::Result<PathBuf> {
-    let release = compile::programs(machine, Profile::Release, others)?;
+    let mut build = cargo_for_this_commit(machine);
+    build.args(["build", "--release"]);
+    for program in others {
+        build.args(["--package", program]);
+    }
+    run(&mut build)?;
+
+    let release = Profile::Release.directory(machine.repo());
     let directory = build_server(machine)?.with_file_name("");
 
     for program in others {
@@ -57,6 +64,22 @@ pub(crate) fn build_programs(machine: &Machine, others: &[&str]) -> anyhow::Resu
             .with_context(|| format!("copy {program} to {}", directory.display()))?;
     }
     Ok(directory)
+}
+
+/// Returns a cargo command whose programs name their commit, as in `v0.1.4+6220f5a5`.
+fn cargo_for_this_commit(machine: &Machine) -> Command {
+    const VARIABLE: &str = "TIKV_BUILD_GIT_HASH";
+
+    let describe = ["describe", "--always", "--dirty", "--exclude=*"];
+    let commit = ask(machine.repo().git().args(describe));
+
+    let mut command = compile::cargo(machine);
+    if let Some(commit) = commit
+        && std::env::var_os(VARIABLE).is_none()
+    {
+        command.env(VARIABLE, format!("v{}+{commit}", env!("CARGO_PKG_VERSION")));
+    }
+    command
 }
 
 /// Builds the server, and returns its path.
@@ -126,7 +149,7 @@ fn compile_with(
     /// Separates flags that may contain spaces.
     const UNIT_SEPARATOR: &str = "\x1f";
 
-    let mut build = compile::cargo(machine);
+    let mut build = cargo_for_this_commit(machine);
     build.args(["rustc", "--profile", PROFILE]);
     build.args(["--package", SERVER, "--bin", SERVER]);
 

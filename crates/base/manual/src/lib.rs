@@ -4,9 +4,29 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use clap::Command;
 use clap_complete::{Shell, generate_to};
+
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    /// Returns what `--version` prints: the release, and the build if `TIKV_BUILD_GIT_HASH` has
+    /// named it.
+    pub fn version() -> &'static str {
+        &super::VERSION
+    }
+}
+
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let release = env!("CARGO_PKG_VERSION");
+
+    match option_env!("TIKV_BUILD_GIT_HASH") {
+        Some(build) => format!("{release} (build {build})"),
+        None => release.to_owned(),
+    }
+});
 
 /// Writes the man pages (`NAME.1`, `NAME-COMMAND.1`) and completions (`NAME.bash`, `_NAME`,
 /// `NAME.fish`) of `command` into `directory`, creating the directory if needed.

@@ -45,7 +45,7 @@ const KEYS: &[&str] = &[
 /// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster,
 /// alone or with --initial-cluster, or joins an existing one with --join.
 #[derive(Debug, Parser)]
-#[command(name = "pd-server", version, disable_help_subcommand = true)]
+#[command(name = "pd-server", version = manual::internal::version(), disable_help_subcommand = true)]
 pub(crate) struct Flags {
     /// Validate the flags and the configuration file, and exit
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,

@@ -25,6 +25,8 @@ use crate::cluster_file;
 
 /// The name of the marker file.
 const NAME: &str = "FORMAT";
+/// This server, as its markers name it.
+const RELEASE: &str = concat!("tikv-server ", env!("CARGO_PKG_VERSION"));
 /// How the marker of a database of the crate `embedded` begins.
 const EMBEDDED_MARK: &str = "embedded database";
 /// The format of a directory without Raft logs.
@@ -65,7 +67,7 @@ impl Mark {
     fn of(format: u64) -> Mark {
         Mark {
             format,
-            written_by: concat!("tikv-server ", env!("CARGO_PKG_VERSION")).to_owned(),
+            written_by: RELEASE.to_owned(),
             unreplicated: false,
         }
     }
@@ -273,8 +275,8 @@ fn read(directory: &Path) -> Result<Option<Mark>, String> {
     } = &mark;
     if *format > KNOWN {
         return Err(format!(
-            "it is of format {format}, written by {written_by}; this server knows formats up to {KNOWN}. Start that \
-             version or a newer one, or use another directory"
+            "it is of format {format}, written by {written_by}; this server knows formats up to \
+             {KNOWN}, and is {RELEASE}. Start that version or a newer one, or use another directory"
         ));
     }
     Ok(Some(mark))
