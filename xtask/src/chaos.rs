@@ -57,7 +57,7 @@ pub(crate) struct Campaign {
 
 /// Builds the programs and runs the campaign.
 pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()> {
-    let programs = ["tikv-server", "tikv-ctl", "chaos"];
+    let programs = ["tikv-server", "pd-server", "tikv-ctl", "chaos"];
     let programs = compile::programs(machine, Profile::of(campaign.release), &programs)?;
     let mut command = Command::new(programs.join("chaos"));
     command.env("TIKV_TEST_BINARIES", &programs);

@@ -330,11 +330,16 @@ impl Cluster {
         let mut others = self.pd_endpoints();
         others.remove(number);
 
+        self.join(number, &others)
+    }
+
+    /// Starts a server at its old addresses, and has it join the PD at `endpoints`.
+    pub(crate) fn join(&mut self, number: usize, endpoints: &[String]) -> anyhow::Result<()> {
         // `--join` is the last flag, if the server has it.
         let arguments = &mut self.servers[number].arguments;
         let flag = arguments.iter().position(|argument| argument == "--join");
         arguments.truncate(flag.unwrap_or(arguments.len()));
-        arguments.extend(["--join".to_owned(), others.join(",")]);
+        arguments.extend(["--join".to_owned(), endpoints.join(",")]);
 
         self.restart(number)
     }

@@ -22,6 +22,7 @@ mod model;
 mod operations;
 mod overlaps;
 mod pd;
+mod pd_move;
 mod probe;
 mod profile;
 mod release;
@@ -402,6 +403,9 @@ impl<'a> Run<'a> {
         }
         if self.world.profile.returns_to_copies {
             self.return_to_copies().await?;
+        }
+        if self.world.profile.has(Operation::PdMove) {
+            self.move_pd().await?;
         }
         if let Some(recovery_time) = recovery_time {
             self.inject_faults_until(recovery_time).await?;

@@ -28,10 +28,11 @@ const SMALL_VALUE_BYTES: u64 = 4 * KIB;
 /// The writers that keep the data changing. Every seed has at least one for each key mode.
 const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
 
-const NOT_BESIDE_DRILLS: [Operation; 6] = [
+const NOT_BESIDE_DRILLS: [Operation; 7] = [
     // They take servers or replicas away, which a drill counts on.
     Operation::Recovery,
     Operation::Upgrade,
+    Operation::PdMove,
     Operation::MoveReplica,
     // It makes replicas differ for a moment, which a consistency check takes for damage.
     Operation::DestroyRange,
@@ -141,6 +142,7 @@ impl Profile {
             _ if STEADY_WRITERS.contains(operation) => true,
             // Each takes much of a run, in which no fault is injected.
             Operation::Recovery | Operation::Upgrade => rng.random_ratio(1, 4),
+            Operation::PdMove => seed % 5 == 4,
             _ => rng.random_bool(share),
         };
         let mut operations = Vec::from_iter(Operation::ALL.into_iter().filter(is_picked));

@@ -20,7 +20,7 @@ const UNCONFIRMED: i32 = 3;
 /// The default is for a seed without TLS.
 #[derive(Default)]
 pub(super) struct Tenants {
-    node: Identity,
+    pub(super) node: Identity,
     /// Runs `tikv-ctl` and the test's own client.
     pub(super) admin: Identity,
     /// Writes and watches the tables through the `client` crate and the HTTP API.

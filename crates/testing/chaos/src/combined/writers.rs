@@ -62,6 +62,7 @@ const BACKGROUND_JOBS: &[(&str, Operation)] = &[
     ("Raft log GC, purge and rewrite", Operation::LogPurge),
     ("the steps of an unsafe recovery", Operation::Recovery),
     ("the migration of a data directory", Operation::Upgrade),
+    ("the fence and the import of PD", Operation::PdMove),
 ];
 
 /// Returns the writing RPCs that no store has served, and the background jobs whose operation has

@@ -16,6 +16,7 @@ use chaos::{
 const LENGTH: Duration = Duration::from_secs(45);
 
 /// This seed and the next pick every operation of a client between them, under API V1 and V2.
+/// The first returns to copies, and the second moves to another PD.
 const COMBINED_SEED: u64 = 18;
 
 /// It drills the replacement of a lost server, in less than a minute.

@@ -85,11 +85,13 @@ pub(super) enum Operation {
     Recovery,
     /// A rolling upgrade; see `maintenance`.
     Upgrade,
+    /// The move to another PD; see `pd_move`.
+    PdMove,
 }
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 29] = [
+    pub(super) const ALL: [Operation; 30] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
@@ -119,6 +121,7 @@ impl Operation {
         Operation::LogPurge,
         Operation::Recovery,
         Operation::Upgrade,
+        Operation::PdMove,
     ];
 
     pub(super) fn is_possible_with(self, api: Api) -> bool {
@@ -160,7 +163,9 @@ impl Operation {
             Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
             Operation::Undo | Operation::CarelessTenant => 5_000,
             Operation::BackupChain | Operation::LogBackup => 8_000,
-            Operation::LogPurge | Operation::Recovery | Operation::Upgrade => return None,
+            Operation::LogPurge | Operation::Recovery | Operation::Upgrade | Operation::PdMove => {
+                return None;
+            }
         };
         Some(Duration::from_millis(millis))
     }
@@ -201,7 +206,7 @@ impl Operation {
             Operation::Merge => regions::merge(world, rng).await,
             Operation::MoveReplica => regions::move_replica(world, rng).await,
             Operation::TransferLeader => regions::transfer_leader(world, rng).await,
-            Operation::LogPurge | Operation::Recovery | Operation::Upgrade => {
+            Operation::LogPurge | Operation::Recovery | Operation::Upgrade | Operation::PdMove => {
                 unreachable!("no client runs {self:?}")
             }
         }
