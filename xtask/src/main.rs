@@ -27,6 +27,7 @@ mod repo;
 mod run;
 mod setup;
 mod sim;
+mod soak;
 mod test;
 mod tidy;
 mod timings;
@@ -107,6 +108,12 @@ enum Command {
     Sim(sim::Seeds),
     /// Inject faults into real servers under client load.
     Chaos(chaos::Campaign),
+    /// Run hours of verified load on data far beyond memory, and write a report.
+    Soak {
+        /// Flags for the run. `-- --help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
     /// Build tikv-server with LTO and profile-guided optimisation, as `dist` does.
     Optimize,
     /// Make a Debian package and a tarball of the three programs.
@@ -178,6 +185,7 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
         Command::Chaos(campaign) => {
             chaos::chaos(&for_programs(Profile::of(campaign.release))?, &campaign)
         }
+        Command::Soak { flags } => soak::soak(&for_programs(Profile::Release)?, &flags),
         Command::Optimize => optimize::optimize(&for_programs(Profile::Release)?),
         Command::Dist(plan) => dist::dist(&for_package(&plan.contents)?, &plan),
         Command::Image(plan) => dist::image(&for_package(&plan.contents)?, &plan),

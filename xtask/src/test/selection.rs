@@ -16,7 +16,7 @@ use crate::workspace::{FEATURES_CRATE, Workspace};
 pub(super) const END_TO_END: &str = "integration_tests";
 
 /// Crates whose tests start the [`SERVERS`], which no manifest can say.
-pub(super) const WITH_SERVERS: [&str; 4] = [END_TO_END, "chaos", "bench", "tidb_tests"];
+pub(super) const WITH_SERVERS: [&str; 5] = [END_TO_END, "chaos", "bench", "soak", "tidb_tests"];
 
 /// The programs that those tests start, each named like its crate.
 pub(super) const SERVERS: [&str; 3] = ["tikv-server", "pd-server", "tikv-ctl"];

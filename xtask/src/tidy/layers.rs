@@ -62,6 +62,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     // The load generator starts servers as the tests do.
     ("test_cluster", "bench"),
     ("test_tools", "bench"),
+    ("test_cluster", "soak"),
     ("test_tools", "test_support"),
     ("test_tools", "integration_tests"),
     ("test_support", "simulation"),

@@ -1,0 +1,348 @@
+//! Performs the remaining steps of a run, and saves its state after each.
+//!
+//! A step that is interrupted starts again, so that no result spans a restart of the servers.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use crate::cluster::{Access, Servers};
+use crate::load::{Generator, Ledger, Pace, Rows, Saved, Workload};
+use crate::monitor::Monitor;
+use crate::plan::{self, Demand, Step};
+use crate::state::{Directory, State, remove_directory};
+
+const LEDGER: &str = "ledger";
+
+/// Runs until the last step has ended, a signal arrives, or `stop_after` has passed.
+pub(crate) async fn go_on(
+    directory: &Directory,
+    state: &mut State,
+    stop_after: Option<Duration>,
+) -> anyhow::Result<()> {
+    let steps = plan::steps(&state.settings);
+    let Some(&(next_step, _)) = steps.get(state.finished.len()) else {
+        return Ok(());
+    };
+
+    let filled_rows = Rows::count_for(state.settings.data.bytes())?;
+    let mut stop = std::pin::pin!(stop_request(stop_after)?);
+
+    let given = Access::of_given(&state.settings.given, directory.path("tikv-ctl.log"));
+    let (access, own_servers) = if let Some(access) = given {
+        (access, None)
+    } else {
+        println!("soak: starting three servers");
+        let servers = tokio::select! {
+            () = &mut stop => return Ok(()),
+            servers = Servers::start(directory, &state.settings.own, next_step) => servers?,
+        };
+        (servers.access.clone(), Some(servers))
+    };
+
+    let workload = Arc::new(open_workload(directory, state, &access, filled_rows).await?);
+    let own_servers = own_servers.as_ref();
+    let totals = state.totals.clone();
+
+    let mut run = Run {
+        monitor: Monitor::new(directory, &access, own_servers, &workload, totals).await?,
+        generator: Generator::new(Arc::clone(&workload)),
+        watch: JoinSet::new(),
+        work: Work {
+            directory,
+            access: &access,
+            own_servers,
+            workload: &workload,
+            log_destination: state.settings.given.log_destination.clone(),
+            logged_percent: state.settings.logged_percent,
+            filled_rows,
+        },
+        state,
+    };
+
+    let outcome = tokio::select! {
+        outcome = run.perform(&steps) => outcome,
+        () = stop => {
+            println!("soak: stopping");
+            Ok(())
+        }
+    };
+
+    run.generator.stop().await;
+    run.watch.shutdown().await;
+    run.save(Saved::AfterLastWrite)?;
+
+    workload.client.clone().close().await;
+    outcome?;
+
+    match own_servers {
+        Some(servers) => servers.stop().await,
+        None => Ok(()),
+    }
+}
+
+/// Installs the signal handlers, and returns a future that ends when the run is to stop.
+fn stop_request(after: Option<Duration>) -> anyhow::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let deadline = after.map(|time| Instant::now() + time);
+
+    Ok(async move {
+        let time_is_up = async {
+            match deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => pending().await,
+            }
+        };
+
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            () = time_is_up => {}
+        }
+    })
+}
+
+/// Connects, and makes sure that the prefix is this run's.
+async fn open_workload(
+    directory: &Directory,
+    state: &mut State,
+    access: &Access,
+    filled_rows: u32,
+) -> anyhow::Result<Workload> {
+    let rows = Rows {
+        prefix: state.settings.prefix.clone(),
+        seed: state.seed,
+    };
+
+    let ledger = match directory.read(LEDGER)? {
+        Some(bytes) => Ledger::decode(rows.clone(), &bytes)?,
+        None => {
+            ensure!(state.finished.is_empty(), "the file {LEDGER} is missing");
+            Ledger::new(rows.clone(), filled_rows)
+        }
+    };
+
+    let client = access.connect().await?;
+    let workload = Workload::new(client, rows, filled_rows, ledger, state.problems.clone());
+
+    if state.has_claimed_prefix {
+        workload.check_claim().await?;
+    } else {
+        workload.claim_prefix().await?;
+
+        state.has_claimed_prefix = true;
+        directory.save_state(state)?;
+    }
+    Ok(workload)
+}
+
+struct Run<'a> {
+    state: &'a mut State,
+    work: Work<'a>,
+    monitor: Monitor<'a>,
+    generator: Generator,
+    /// It is empty until the watch starts.
+    watch: JoinSet<()>,
+}
+
+impl Run<'_> {
+    async fn perform(&mut self, steps: &[(Step, Duration)]) -> anyhow::Result<()> {
+        if self.work.directory.path(LEDGER).exists() {
+            println!("soak: verifying the rows that were written before the stop");
+            self.perform_one(Step::Verification, Duration::ZERO, "verification")
+                .await?;
+            self.monitor.end_step(Step::Verification).await?;
+        }
+        self.save(Saved::BeforeMoreWrites)?;
+
+        for (index, &(step, length)) in steps.iter().enumerate().skip(self.state.finished.len()) {
+            let title = format!("step {} of {}, {}", index + 1, steps.len(), step.name());
+            match length.as_secs() / 60 {
+                0 => println!("soak: {title}"),
+                minutes => println!("soak: {title}, for {minutes} min"),
+            }
+
+            self.prepare(step).await?;
+            self.perform_one(step, length, step.name())
+                .await
+                .context(title)?;
+
+            let summary = self.monitor.end_step(step).await?;
+            if step.demand() == Demand::Saturating {
+                let error = summary.first_error.as_deref().unwrap_or("none has ended");
+                ensure!(summary.succeeded > 0, "no operation has succeeded: {error}");
+            }
+
+            self.state.finished.push((step, summary));
+            self.save(Saved::BeforeMoreWrites)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the load and the watch as the step needs them.
+    async fn prepare(&mut self, step: Step) -> anyhow::Result<()> {
+        let workload = self.work.workload;
+
+        if step >= Step::Deletion {
+            workload.avoid_deleted_half();
+        }
+        if step >= Step::Peak && self.watch.is_empty() {
+            self.watch.spawn(Arc::clone(workload).keep_watching());
+        }
+
+        match step.demand() {
+            Demand::None => self.generator.stop().await,
+            Demand::Saturating => self.generator.run_at(Pace::Saturating).await,
+            Demand::TimesPeak(factor) => {
+                let peak = self.state.peak_rate().context("no peak is measured")?;
+                self.generator.run_at(Pace::PerSecond(factor * peak)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when the work of the step is done, and `length` has passed.
+    async fn perform_one(
+        &mut self,
+        step: Step,
+        length: Duration,
+        title: &str,
+    ) -> anyhow::Result<()> {
+        let end = Instant::now() + length;
+
+        let work = async {
+            self.work.perform(step).await?;
+
+            // A store reports the size of its files only with its next heartbeat.
+            match step {
+                Step::Compaction | Step::LastCompaction => sleep_until(Instant::now() + length),
+                _ => sleep_until(end),
+            }
+            .await;
+            Ok(())
+        };
+
+        tokio::select! {
+            result = work => result,
+            error = self.monitor.keep_sampling(step, title) => Err(error),
+        }
+    }
+
+    fn save(&mut self, saved: Saved) -> anyhow::Result<()> {
+        let Work {
+            directory,
+            workload,
+            ..
+        } = self.work;
+
+        let ledger = workload.ledger.lock().encode(saved);
+        directory.replace(LEDGER, &ledger)?;
+
+        self.state.totals = self.monitor.totals.clone();
+        self.state.problems = workload.problems.lock().clone();
+        directory.save_state(self.state)
+    }
+}
+
+/// What the steps do to the cluster, beside the load.
+struct Work<'a> {
+    directory: &'a Directory,
+    access: &'a Access,
+    own_servers: Option<&'a Servers>,
+    workload: &'a Arc<Workload>,
+    /// That of a given cluster.
+    log_destination: Option<String>,
+    logged_percent: u8,
+    filled_rows: u32,
+}
+
+impl Work<'_> {
+    async fn perform(&self, step: Step) -> anyhow::Result<()> {
+        let own_servers = || {
+            self.own_servers
+                .context("a fault needs the run's own servers")
+        };
+
+        match step {
+            Step::Fill => self.workload.fill().await,
+            Step::Upgrade => own_servers()?.upgrade().await,
+            Step::Kills => own_servers()?.kill_each().await,
+            Step::Replacement => own_servers()?.replace_last().await,
+            Step::StartLog => self.start_log().await,
+            Step::Backup => self.back_up().await,
+            Step::Compaction | Step::LastCompaction => self.compact().await,
+            Step::Deletion => self.workload.delete_half().await,
+            Step::Verification => {
+                self.workload.until_watch_catches_up().await;
+                self.workload.verify().await
+            }
+            Step::StopLog => self.access.run(&["log", "stop"]).await,
+            Step::LogCheck => {
+                let log = self.log().context("the run has no log")?;
+                self.access.run(&["log", "verify", &log]).await
+            }
+            Step::FirstPeak
+            | Step::Peak
+            | Step::WarmUp
+            | Step::FirstQuiet
+            | Step::AfterReplacement
+            | Step::Overload
+            | Step::AfterOverload
+            | Step::LastQuiet
+            | Step::Reclaim => Ok(()),
+        }
+    }
+
+    /// Returns the destination of the log backup, if the run has one.
+    fn log(&self) -> Option<String> {
+        match self.own_servers {
+            Some(_) => Some(self.directory.path("log").display().to_string()),
+            None => self.log_destination.clone(),
+        }
+    }
+
+    async fn start_log(&self) -> anyhow::Result<()> {
+        let Some(log) = self.log() else {
+            return Ok(());
+        };
+        let rows = &self.workload.rows;
+
+        let last_row = match self.logged_percent {
+            100 => u32::MAX,
+            percent => (u64::from(self.filled_rows) * u64::from(percent)).div_ceil(100) as u32,
+        };
+
+        let from = format!("--from={}", rows.key(0));
+        let to = format!("--to={}", rows.key(last_row));
+        self.access.run(&["log", "start", &log, &from, &to]).await
+    }
+
+    /// Takes a backup, verifies it, and frees its space.
+    async fn back_up(&self) -> anyhow::Result<()> {
+        let path = self.directory.path("backup");
+        remove_directory(&path)?;
+
+        let backup = path.display().to_string();
+        let prefix = format!("--prefix={}", self.workload.rows.table());
+        self.access
+            .run(&["backup", &backup, "--txn", &prefix])
+            .await?;
+        self.access.run(&["backup", "verify", &backup]).await?;
+
+        remove_directory(&path)
+    }
+
+    async fn compact(&self) -> anyhow::Result<()> {
+        let rows = &self.workload.rows;
+
+        self.access
+            .run(&["compact", "--", &rows.key(0), &rows.key(u32::MAX)])
+            .await
+    }
+}

@@ -1,0 +1,140 @@
+//! Runs the program against real servers.
+
+#![allow(clippy::unwrap_used, reason = "these are tests")]
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use client::{Client, Scan};
+use futures::TryStreamExt as _;
+use serde_json::Value;
+use test_cluster::{TikvServer, binaries, ports_in_a_row};
+
+const FAILED: i32 = 1;
+const UNFINISHED: i32 = 4;
+
+fn soak(home: &Path, flags: &[&str]) -> Command {
+    let programs = binaries::tikv_server().unwrap().with_file_name("");
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_soak"));
+    command.env(binaries::OVERRIDE, programs);
+    command
+        .arg("--dir")
+        .arg(home)
+        .arg("--data=1MiB")
+        .args(flags);
+    command
+}
+
+/// Returns the exit code, and all that the program has printed.
+fn run(mut command: Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+
+    (output.status.code().unwrap(), printed)
+}
+
+/// Sends a signal once the program has printed `words`. Returns its exit code, if it has one.
+fn signal_after(mut command: Command, words: &str, signal: &str) -> Option<i32> {
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let stdout = BufReader::new(child.stdout.take().unwrap());
+
+    let mut lines = stdout.lines().map(Result::unwrap);
+    assert!(
+        lines.any(|line| line.contains(words)),
+        "no line has {words}"
+    );
+
+    let kill = format!("kill -{signal} {}", child.id());
+    assert!(
+        Command::new("sh")
+            .args(["-c", &kill])
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    lines.for_each(drop);
+    child.wait().unwrap().code()
+}
+
+async fn given_cluster() -> (TikvServer, Client, String) {
+    let server = TikvServer::builder().start().await.unwrap();
+    let pd = server.pd_address().to_string();
+
+    let client = Client::connect(&pd).await.unwrap();
+    (server, client, format!("--pd={pd}"))
+}
+
+async fn keys(client: &Client) -> Vec<String> {
+    let snapshot = client.snapshot().await.unwrap();
+    let pairs = snapshot.scan(Scan::from(..).keys_only());
+
+    let keys = pairs.map_ok(|(key, _)| String::from_utf8(key).unwrap());
+    keys.try_collect().await.unwrap()
+}
+
+#[tokio::test]
+async fn prefix_with_other_data_is_refused() {
+    let (_server, client, pd) = given_cluster().await;
+    let home = tempfile::tempdir().unwrap();
+
+    let put = client.transact(async |txn| txn.put("soak/mine", "1").await);
+    put.await.unwrap();
+
+    let (exit_code, printed) = run(soak(home.path(), &[&pd]));
+    assert_eq!(exit_code, FAILED);
+    assert!(
+        printed.contains("other data, such as soak/mine"),
+        "{printed}"
+    );
+    assert_eq!(keys(&client).await, ["soak/mine"]);
+}
+
+#[tokio::test]
+async fn run_goes_on_after_a_kill_and_notices_a_lost_value() {
+    let (_server, client, pd) = given_cluster().await;
+    let home = tempfile::tempdir().unwrap();
+    let command = || soak(home.path(), &[&pd, "--length=4m"]);
+
+    assert_eq!(signal_after(command(), "warm-up", "KILL"), None);
+    assert_eq!(signal_after(command(), "warm-up", "INT"), Some(UNFINISHED));
+
+    let keys = keys(&client).await;
+    assert!(keys.iter().all(|key| key.starts_with("soak/")));
+
+    // The last key is the claim. The rows before it were inserted, and have had only one write.
+    let lost = &keys[keys.len() - 2];
+    let delete = client.transact(async |txn| txn.delete(lost).await);
+    delete.await.unwrap();
+
+    assert_eq!(signal_after(command(), "warm-up", "INT"), Some(FAILED));
+    let report = fs::read_to_string(home.path().join("report.md")).unwrap();
+    assert!(report.contains(&format!("{lost} has no value")), "{report}");
+}
+
+#[test]
+fn own_servers_pass_every_step_across_an_interrupted_replacement() {
+    let home = tempfile::tempdir().unwrap();
+    let first_port = format!("--first-port={}", ports_in_a_row(12));
+    let command = || soak(home.path(), &["--length=30s", "--memory=0", &first_port]);
+
+    assert_eq!(
+        signal_after(command(), "replacement", "INT"),
+        Some(UNFINISHED)
+    );
+
+    // The ratios of such short steps mean nothing, so a goal may be missed.
+    let (exit_code, printed) = run(command());
+    assert!(matches!(exit_code, 0 | 3), "{printed}");
+    assert!(!printed.contains("not measured"), "{printed}");
+
+    let state = fs::read(home.path().join("state.json")).unwrap();
+    let state: Value = serde_json::from_slice(&state).unwrap();
+    assert!(state["totals"]["load-seconds"].as_f64() > Some(30.0));
+
+    let plots = fs::read_to_string(home.path().join("plots.svg")).unwrap();
+    assert!(plots.contains("Resident memory") && plots.contains("replacement"));
+}
