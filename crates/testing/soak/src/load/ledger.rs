@@ -1,7 +1,7 @@
 //! The versions that each row may have, which is all that a run remembers of its writes.
 //!
 //! 1. A row has one write in flight at most, and each write has a higher version than the last.
-//! 2. A write that has failed may still commit, but not after a later one: that is a write conflict.
+//! 2. A write that has failed may still commit, but not after a later one, which conflicts with it.
 //! 3. So a read must return a version from the one acknowledged before it began, up to the one
 //!    attempted before it ended.
 
