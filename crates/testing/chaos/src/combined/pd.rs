@@ -22,7 +22,8 @@ use crate::identity::Identity;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of bits of a timestamp's logical part.
 pub(super) const LOGICAL_BITS: u32 = 18;
-const SAFE_POINTS_PATH: &str = "/pd/api/v1/gc/safepoint";
+pub(super) const SAFE_POINTS_PATH: &str = "/pd/api/v1/gc/safepoint";
+pub(super) const BARRIER_ID: &str = "chaos";
 /// The barrier outlasts every run.
 const BARRIER_TTL: Duration = Duration::from_secs(12 * 3600);
 
@@ -163,7 +164,7 @@ impl Pd {
         self.attempt(async |client, header| {
             let mut request = UpdateServiceGCSafePointRequest::default();
             request.set_header(header);
-            request.set_service_id(b"chaos".to_vec());
+            request.set_service_id(BARRIER_ID.into());
             request.set_TTL(BARRIER_TTL.as_secs() as i64);
             request.set_safe_point(ts);
 

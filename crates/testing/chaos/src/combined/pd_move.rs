@@ -6,8 +6,8 @@
 //! 3. An empty `pd-server` imports the result, is killed, and has its fence lifted.
 //! 4. The servers give up their PD data and join it. Then it leaves their group.
 //!
-//! The model tolerates no loss. It would show a timestamp that is given twice, and a GC barrier, a
-//! log backup or a keyspace that stays behind. TiKV's PD itself runs only in `tidb_tests`.
+//! The model tolerates no loss. It cannot notice a lost GC barrier, which the clients set again at
+//! once, so step 3 compares that. TiKV's PD itself runs only in `tidb_tests`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use super::client::pause;
 use super::operations::Operation;
+use super::pd::{BARRIER_ID, SAFE_POINTS_PATH};
 use super::profile::GcWorker;
 use super::{CATCH_UP_TIMEOUT, Run};
 use crate::POLL_INTERVAL;
@@ -41,6 +42,14 @@ const COPY: u64 = 3;
 
 /// TiKV's PD is new, so all its keys have one revision.
 const REVISION: i64 = 1;
+
+/// The timestamps that a move must not lower.
+#[derive(Debug)]
+struct GcPoints {
+    safe_point: u64,
+    /// That of the test's own clients.
+    barrier: u64,
+}
 
 fn fence_path(token: u64) -> String {
     format!("/pd/api/v1/admin/fence/{token}")
@@ -57,11 +66,20 @@ impl Run<'_> {
         let (_, cluster) = self.ask(&old_pds, "GET", "/pd/api/v1/cluster", "").await?;
         let cluster_id = cluster["id"].as_u64().context("PD names no cluster id")?;
 
+        let gc_before = self.gc_points(&old_pds).await?;
+
         let (leader, _) = self.ask(&old_pds, "POST", &fence_path(OLD_PD), "").await?;
         let entries = through_tikv_keys(&self.read_metadata(leader).await?, cluster_id)?;
 
         let (mut importer, new_pd) = self.import(cluster_id, &entries).await?;
         self.log("a pd-server has taken over");
+
+        // No client knows its address, so only the import can have set these.
+        let gc_after = self.gc_points(&[new_pd]).await?;
+        ensure!(
+            gc_after.safe_point >= gc_before.safe_point && gc_after.barrier >= gc_before.barrier,
+            "the move has lowered {gc_before:?} to {gc_after:?}"
+        );
 
         self.embed_pd(new_pd).await?;
         importer.kill()?;
@@ -98,6 +116,22 @@ impl Run<'_> {
         self.ask(pds, "DELETE", &path, "").await?;
         self.log("a move of PD is undone");
         self.until_healthy().await
+    }
+
+    async fn gc_points(&self, pds: &[SocketAddr]) -> anyhow::Result<GcPoints> {
+        let (_, listing) = self.ask(pds, "GET", SAFE_POINTS_PATH, "").await?;
+
+        let mut services = listing["service_gc_safe_points"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let own = services.find(|service| service["service_id"] == BARRIER_ID);
+        let barrier = own.and_then(|service| service["safe_point"].as_u64());
+
+        Ok(GcPoints {
+            safe_point: listing["gc_safe_point"].as_u64().unwrap_or(0),
+            barrier: barrier.with_context(|| format!("PD has lost a GC barrier: {listing}"))?,
+        })
     }
 
     async fn read_metadata(&self, pd: SocketAddr) -> anyhow::Result<Entries> {
