@@ -18,6 +18,7 @@ use pd_client::RpcClient;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use resource_control::BackgroundLimits;
+use runtime::internal::Priority;
 use runtime::{Runtime, Shutdown};
 use security::internal::{Caller, Gate, Rejection};
 
@@ -158,13 +159,10 @@ impl<E: KvEngine> BackupService<E> {
                 select(pin!(revoked), pin!(work)).await;
             };
 
+            let thread = Priority::Low.spawn(&this.parts.runtime.spawner, "backup", work);
+
             // The client has disconnected, or the store is stopping.
-            let _ = this
-                .parts
-                .runtime
-                .spawner
-                .spawn_dedicated("backup", work)
-                .await;
+            let _ = thread.await;
         });
     }
 

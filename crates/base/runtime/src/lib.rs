@@ -5,6 +5,7 @@
 mod byte_queue;
 mod join;
 mod panics;
+mod priority;
 mod rng;
 mod shutdown;
 mod spawner;
@@ -28,6 +29,7 @@ pub use timer::{Elapsed, Sleep, Timer};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::priority::Priority;
     pub use crate::wakeups::{deferrable, with_deferred_wakeups};
 }
 

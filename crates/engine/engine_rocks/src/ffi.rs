@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code, reason = "calls the C API; argued at each call")]
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use engine_traits::{Error, Result};
 use librocksdb_sys as sys;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr as _, Options};
+use runtime::internal::Priority;
 
 use crate::corruption::CorruptFiles;
 use crate::database::Db;
@@ -244,7 +246,8 @@ pub(crate) fn listen_to_flushes(options: &mut Options, last_flushed: Arc<AtomicU
     unsafe { sys::rocksdb_options_add_eventlistener(raw_options, listener) };
 }
 
-/// Adds an event listener that reports the outcome of compactions to `corrupt_files`.
+/// Adds an event listener that lowers the priority of the compaction threads, and reports the
+/// outcome of compactions to `corrupt_files`.
 pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_files: Arc<CorruptFiles>) {
     let state = Arc::into_raw(corrupt_files).cast_mut().cast();
 
@@ -256,7 +259,7 @@ pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_files: Arc<Co
             Some(drop_state::<CorruptFiles>),
             Some(ignore_db_event), // flush begins
             Some(ignore_db_event), // flush completed
-            Some(ignore_db_event), // compaction begins
+            Some(on_compaction_begin),
             Some(on_compaction_completed),
             Some(ignore_event),    // subcompaction begins
             Some(ignore_event),    // subcompaction completed
@@ -295,6 +298,22 @@ unsafe extern "C" fn on_flush_completed(
     let sequence_number = unsafe { sys::rocksdb_flushjobinfo_largest_seqno(flush) };
 
     last_flushed.fetch_max(sequence_number, Ordering::SeqCst);
+}
+
+/// RocksDB calls this only on the threads of its pool, which do not flush. Its own option for a
+/// lower priority gives them so little of a busy core that level 0 would never shrink.
+extern "C" fn on_compaction_begin(
+    _: *mut c_void,
+    _: *mut sys::rocksdb_t,
+    _: *const sys::rocksdb_compactionjobinfo_t,
+) {
+    thread_local! {
+        static HAS_LOW_PRIORITY: Cell<bool> = const { Cell::new(false) };
+    }
+
+    if !HAS_LOW_PRIORITY.replace(true) {
+        Priority::Low.apply_to_current_thread();
+    }
 }
 
 unsafe extern "C" fn on_compaction_completed(

@@ -16,6 +16,7 @@ use kv::space::DestroyQueue;
 use raft_log_engine::RaftLog;
 use raftstore::{MakeSnapshot, Restore};
 use runtime::Timer;
+use runtime::internal::Priority;
 
 use crate::log_cleaner::ranges_to_compact;
 use crate::results::{Finished, Results};
@@ -51,7 +52,11 @@ impl<E: KvEngine> Snapshots<E> {
         if let Err(error) = Obsolete::Snapshot.remove_tree(&dir) {
             tracing::warn!(dir = %dir.display(), %error, "failed to remove old snapshots");
         }
-        let make = |wanted| make_all(engine.clone(), wanted, results.clone());
+
+        let make = |wanted| {
+            let making = make_all(engine.clone(), wanted, results.clone());
+            Priority::Low.run(&threads.runtime.spawner, making)
+        };
         let restore = |received| {
             let restorer = Restorer {
                 engine: engine.clone(),

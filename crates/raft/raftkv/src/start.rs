@@ -12,6 +12,7 @@ use kv::space::{Destroyer, DiskGate};
 use parking_lot::Mutex;
 use raft_log_engine::RaftLog;
 use raftstore::{Config, Offload, Store, StoreContext};
+use runtime::internal::Priority;
 use runtime::{Runtime, shutdown_pair};
 
 use crate::destroy_range::delete_all;
@@ -174,7 +175,9 @@ impl<E: KvEngine> RaftEngine<E> {
             threads.spawn(&numbered("raftstore", shard), event_loop.run());
         }
         threads.spawn("kv-destroyer", destroyer.run());
-        threads.spawn("split-check", check.run());
+
+        let split_check = Priority::Low.run(&runtime.spawner, check.run());
+        threads.spawn("split-check", split_check);
         Ok(RaftEngine { inner })
     }
 }

@@ -14,6 +14,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use futures::future::{Either, select};
 use futures::lock::Mutex;
+use runtime::internal::Priority;
 use runtime::{JoinError, Runtime};
 
 use crate::{Error, Result};
@@ -82,13 +83,6 @@ impl Drop for CancelOnDrop {
     }
 }
 
-/// Gives the calling thread about a tenth of the share of a normal one. On other systems than Linux
-/// the call would affect the whole process.
-fn lower_priority() {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(10);
-}
-
 /// Starts the threads. Clones share their limits.
 #[derive(Clone)]
 pub(crate) struct OwnThreads {
@@ -121,16 +115,15 @@ impl OwnThreads {
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let cancel = CancelOnDrop(is_cancelled.clone());
 
-        // Under a stepper the work runs on the stepper's thread.
-        let is_real_thread = self.runtime.stepper().is_none();
-        let spawner = &self.runtime.spawner;
-        let thread = pin!(spawner.spawn_dedicated("slow-read", async move {
+        let task = async move {
             let _permit = permit;
-            if is_real_thread && length == Length::Long {
-                lower_priority();
-            }
             work(is_cancelled)
-        }));
+        };
+        let spawner = &self.runtime.spawner;
+        let thread = pin!(match length {
+            Length::Short => spawner.spawn_dedicated("slow-read", task),
+            Length::Long => Priority::Lowest.spawn(spawner, "slow-read", task),
+        });
 
         let result = match length {
             Length::Long => thread.await,

@@ -24,6 +24,7 @@ use kvproto::bounded;
 use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotChunk};
 use kvproto::tikvpb::TikvClient;
 use runtime::Instant;
+use runtime::internal::Priority;
 
 use self::call::{Failure, Received};
 pub use self::limits::SnapshotLimits;
@@ -75,7 +76,7 @@ pub(super) fn send(
         drop(slot);
         on.snapshot_ended(&message, end);
     });
-    drop(spawner.spawn_dedicated("snapshot", sending));
+    drop(Priority::Low.spawn(&spawner, "snapshot", sending));
 }
 
 async fn transfer(

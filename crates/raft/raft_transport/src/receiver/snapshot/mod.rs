@@ -30,6 +30,7 @@ use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatu
 use kvproto::bounded;
 use kvproto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use runtime::Runtime;
+use runtime::internal::Priority;
 use security::internal::Caller;
 
 pub use self::files::SnapshotFiles;
@@ -158,7 +159,8 @@ impl SnapshotReceiver {
                 // cancellation instead of the status.
                 drop(chunks);
             };
-            drop(spawner.spawn_dedicated("snapshot", unless_revoked(caller, receiving)));
+            let receiving = unless_revoked(caller, receiving);
+            drop(Priority::Low.spawn(&spawner, "snapshot", receiving));
         };
         // A panic ends only this stream, not the thread, which serves other streams too.
         ctx.spawn(AssertUnwindSafe(serving).catch_unwind().map(drop));
