@@ -4,9 +4,10 @@
 //! blobs of the oldest files, and does that in every compaction, even if there is no garbage. SSTs
 //! with blobs are small and span many keys, so a load would copy its data over and over.
 //!
-//! So the GC runs only from when a third of the column family is garbage until a fifth is. In the
-//! worst case it then copies four bytes for each byte that it frees. On a disk with less free space
-//! than garbage it starts earlier, and may copy more. So it does while the store rejects writes.
+//! So the GC runs only from when a third of the blob files is garbage until a fifth is. In the
+//! worst case it then copies four bytes of blobs for each byte that it frees. Large SSTs make it
+//! start later, because it may rewrite them too. On a disk with less free space than garbage it
+//! starts earlier, and may copy more. So it does while the store rejects writes.
 
 use engine_traits::internal::{BlobGc, SpaceNeed};
 use engine_traits::{Cf, Result};
@@ -23,6 +24,9 @@ const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 const LIVE_PER_GARBAGE: u64 = 2;
 /// The same on a full disk.
 const LIVE_PER_GARBAGE_MAX: u64 = 32;
+/// One more byte of garbage is tolerated for this many bytes of SSTs. That is less than for live
+/// blobs, because SSTs have garbage of their own.
+const SST_BYTES_PER_GARBAGE: u64 = 6;
 
 /// The bytes of the oldest files from which compactions relocate blobs. Such a compaction keeps
 /// others from its key range, so it must not take long.
@@ -160,16 +164,14 @@ impl Space {
 
     /// Returns how many bytes of files the GC should work on, or `None` if it should be off.
     fn batch_bytes_after(&self, current: Setting) -> Option<u64> {
-        // The SSTs count as live data, because the GC may have to rewrite all of them.
-        let data_bytes = self.live_bytes + self.sst_bytes;
         let spare_bytes = match self.need {
             SpaceNeed::Normal => self.free_bytes,
             SpaceNeed::Urgent => 0,
         };
-        let start_at = spare_bytes.clamp(
-            data_bytes / LIVE_PER_GARBAGE_MAX,
-            data_bytes / LIVE_PER_GARBAGE,
-        );
+
+        let earliest = (self.live_bytes + self.sst_bytes) / LIVE_PER_GARBAGE_MAX;
+        let latest = self.live_bytes / LIVE_PER_GARBAGE + self.sst_bytes / SST_BYTES_PER_GARBAGE;
+        let start_at = spare_bytes.clamp(earliest, latest);
         let tolerated = match current {
             Setting::Off => start_at,
             Setting::On { .. } => start_at / 2,
@@ -241,13 +243,14 @@ mod tests {
         assert_eq!(space.batch_bytes_after(Setting::Off), Some(BATCH_BYTES));
     }
 
-    #[test]
-    fn few_blobs_are_not_worth_rewriting_many_ssts() {
+    #[test_case(100 => false; "little garbage is not worth rewriting many SSTs")]
+    #[test_case(250 => true; "a quarter of the data is")]
+    fn starts_later_beside_large_ssts(garbage_gib: u64) -> bool {
         let space = Space {
-            sst_bytes: 1_000 * GIB,
-            ..space(100, 1_000 * GIB)
+            sst_bytes: 900 * GIB,
+            ..space(garbage_gib, 1_000 * GIB)
         };
-        assert_eq!(space.batch_bytes_after(Setting::Off), None);
+        space.batch_bytes_after(Setting::Off).is_some()
     }
 
     #[test_case(&[100, 100, 100, 1, 1, 1, 1] => 2)]
