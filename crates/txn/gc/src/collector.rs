@@ -19,6 +19,7 @@
 //! point; only that one then applies to its keys, for GC as for readers. A pass must never use a
 //! safe point that has not been published to readers.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -40,7 +41,7 @@ const PAUSE_FACTOR: u32 = 3;
 /// A pass is followed by a cooldown if it removed less than one in this many versions.
 const WORTH_IT: u64 = 10;
 
-/// The cooldown, as a multiple of the duration of the pass.
+/// The cooldown, as a multiple of the duration of the pass without its compactions.
 const COOLDOWN_FACTOR: u32 = 9;
 
 /// The current GC settings. Clones share them.
@@ -160,6 +161,8 @@ pub struct Collector<E> {
     last_pass: Option<LastPass>,
     /// The ranges of the latest scans.
     ranges: Vec<TrackedRange>,
+    /// How long the current full pass has waited for compactions.
+    compaction_time: Duration,
 }
 
 impl<E: KvEngine> Collector<E> {
@@ -182,6 +185,7 @@ impl<E: KvEngine> Collector<E> {
             collected: SafePoints::default(),
             last_pass: None,
             ranges: Vec::new(),
+            compaction_time: Duration::ZERO,
         };
         if let Some(progress) = Progress::read(&collector.engine) {
             collector.restore(progress);
@@ -315,6 +319,8 @@ impl<E: KvEngine> Collector<E> {
             partly: points.clone(),
         };
         self.ranges.clear();
+        self.compaction_time = Duration::ZERO;
+
         let mut all = Totals::default();
         for data in self.data.clone() {
             let now = self.now_secs();
@@ -343,7 +349,8 @@ impl<E: KvEngine> Collector<E> {
         let now = self.runtime.clock.now();
         let took = now.saturating_duration_since(begun);
         if all.removed.saturating_mul(WORTH_IT) < all.versions {
-            last_pass.cooldown_until = now + took * COOLDOWN_FACTOR;
+            let scan_time = took.saturating_sub(self.compaction_time);
+            last_pass.cooldown_until = now + scan_time * COOLDOWN_FACTOR;
         }
         let safe_point = points.common();
         tracing::info!(%safe_point, versions = all.versions, removed = all.removed, ?took, "garbage collected");
@@ -443,11 +450,10 @@ impl<E: KvEngine> Collector<E> {
                 is_thinned_out,
             }) = step.walked
             {
-                let cfs = files_of(data).iter().filter(|_| is_thinned_out);
-                for cf in cfs {
-                    self.engine
-                        .compact_range(*cf, Some(&range.start), Some(&range.end))?;
+                if is_thinned_out {
+                    self.compact(data, &range)?;
                 }
+
                 let tracked = TrackedRange::new(&self.engine, data, range)?;
                 self.ranges.push(tracked);
             }
@@ -459,6 +465,19 @@ impl<E: KvEngine> Collector<E> {
                 return Ok(false);
             }
         }
+    }
+
+    fn compact(&mut self, data: Data, range: &Range<Vec<u8>>) -> engine_traits::Result<()> {
+        let clock = &self.runtime.clock;
+        let begun = clock.now();
+
+        for cf in files_of(data) {
+            self.engine
+                .compact_range(*cf, Some(&range.start), Some(&range.end))?;
+        }
+
+        self.compaction_time += clock.now().saturating_duration_since(begun);
+        Ok(())
     }
 
     /// Sleeps for `time`. Returns false on shutdown.

@@ -18,8 +18,12 @@ use engine_traits::{Cf, EngineIterator, IterOptions, KvEngine};
 use futures::future::{Either, select};
 use runtime::{Runtime, Shutdown};
 
-use crate::pass::{COMPACT_SHARE, RANGE_ENTRIES};
+use crate::pass::RANGE_ENTRIES;
 use crate::{Settings, metrics};
+
+/// A range is worth a compaction if at least one in this many values has expired. Expiry writes no
+/// tombstone, so nothing else may ever compact the range.
+const COMPACT_SHARE: u64 = 10;
 
 /// Frees the space of expired values of format `F`.
 pub struct Expirer<E, F> {

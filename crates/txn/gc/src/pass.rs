@@ -36,8 +36,9 @@ const RAW_LOWER: &[u8] = b"zr";
 const RAW_UPPER: &[u8] = b"zs";
 /// Entries after which a scanned range is closed. A range is the unit of compaction.
 pub(crate) const RANGE_ENTRIES: u64 = 1 << 18;
-/// A range is worth a compaction if at least one in this many entries was removed.
-pub(crate) const COMPACT_SHARE: u64 = 10;
+/// A range is worth a compaction if at least one in this many entries was removed. Fewer tombstones
+/// are left to the regular compactions, or steady overwrites would rewrite all data in each pass.
+const COMPACT_SHARE: u64 = 4;
 
 /// The kind of data that a pass scans.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
