@@ -32,6 +32,7 @@ mod sst_index;
 mod sst_properties;
 mod sst_totals;
 mod thread_counters;
+mod tombstones;
 mod verify;
 mod wal_bypass;
 mod wal_recovery;

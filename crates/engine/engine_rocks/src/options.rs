@@ -6,6 +6,7 @@ use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Optio
 
 use crate::config::{CfConfig, Config};
 use crate::error::from_rocks;
+use crate::tombstones::{self, DEAD_RECORDS_MAX};
 use crate::{prefix, pressure};
 
 /// Files are synced incrementally while they are written, so that the final sync is short.
@@ -78,14 +79,6 @@ pub(crate) fn for_wal_bypass(mut options: Options, config: &Config) -> Result<Op
         .map_err(|error| from_rocks(&error))
 }
 
-/// Tombstones of write records that a seek may skip in a memtable before it is flushed, or in a row
-/// in an SST before it is compacted. Rollbacks on a contended key leave them, and so does GC.
-const DEAD_RECORDS_MAX: u32 = 1024;
-
-/// The ratio of tombstones at which an SST of values is compacted, whatever its size. Tombstones
-/// free no space until they are compacted with the values that they delete.
-const DEAD_VALUES_SHARE: f64 = 0.25;
-
 /// Returns column family options that flush the memtable once an iterator has skipped `dead`
 /// entries in it.
 fn flushed_after(dead: u32) -> Result<Options> {
@@ -122,16 +115,7 @@ pub(crate) fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Opt
         Cf::Default | Cf::Lock | Cf::Raft => Options::default(),
     };
     prefix::set_filters(&mut options, cf, config.bloom_filter_bits_per_key);
-    if cf == Cf::Write {
-        // An SST with this many consecutive tombstones is compacted, whatever its size, until they
-        // are gone.
-        let trigger = DEAD_RECORDS_MAX as usize;
-        let window = 2 * trigger;
-        options.add_compact_on_deletion_collector_factory(window, trigger, 0.0);
-    }
-    if cf == Cf::Default {
-        options.add_compact_on_deletion_collector_factory(0, 0, DEAD_VALUES_SHARE);
-    }
+    tombstones::set_compaction_triggers(&mut options, cf);
     if matches!(cf, Cf::Write | Cf::Default) {
         crate::newer_entries::collect_max_ts(&mut options);
     }
