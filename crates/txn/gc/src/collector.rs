@@ -11,8 +11,8 @@
 //! 3. A pass uses at most a quarter of a core, and writes deletions at no more than the configured
 //!    rate. A pass that removed little is followed by a cooldown, so that a large store with a low
 //!    write rate is not scanned continuously; its garbage takes little space in the meantime.
-//!    During the cooldown a higher safe point starts a pass over only the ranges that have grown
-//!    significantly since their last scan.
+//!    During the cooldown a higher safe point starts a pass over only the ranges that probably
+//!    have much garbage (`tracked_range`).
 //! 4. Ranges from which a pass removed much are compacted one by one, to free their space.
 //!
 //! Everything runs on one dedicated thread, which may block. A keyspace may have its own safe
@@ -142,8 +142,8 @@ struct LastPass {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Due {
     Nothing,
-    /// The ranges that have grown significantly since their last scan.
-    Grown,
+    /// The ranges that probably have much garbage.
+    SomeRanges,
     Everything,
 }
 
@@ -249,7 +249,7 @@ impl<E: KvEngine> Collector<E> {
             let collected = match self.due() {
                 _ if self.settings.is_paused() => Ok(()),
                 Due::Nothing => Ok(()),
-                Due::Grown => self.collect_grown(&stop).await,
+                Due::SomeRanges => self.collect_some_ranges(&stop).await,
                 Due::Everything => self.collect(&stop).await,
             };
             if let Err(error) = collected {
@@ -297,7 +297,7 @@ impl<E: KvEngine> Collector<E> {
         } else if last_pass.cooldown_until <= self.runtime.clock.now() {
             Due::Everything
         } else if points != last_pass.partly {
-            Due::Grown
+            Due::SomeRanges
         } else {
             Due::Nothing
         }
@@ -369,16 +369,16 @@ impl<E: KvEngine> Collector<E> {
         kept
     }
 
-    /// Runs a pass over the ranges that have grown significantly since their last scan, during the
-    /// cooldown of full passes.
-    async fn collect_grown(&mut self, stop: &Shutdown) -> engine_traits::Result<()> {
+    /// Runs a pass over the ranges that probably have much garbage, during the cooldown of full
+    /// passes.
+    async fn collect_some_ranges(&mut self, stop: &Shutdown) -> engine_traits::Result<()> {
         let points = self.safe_point.points();
         let safe_point = points.common();
         let mut all = Totals::default();
         let mut known = std::mem::take(&mut self.ranges).into_iter();
         while let Some(mut tracked) = known.next() {
             let scanned = self.ranges.len();
-            match self.rescan_if_grown(&mut tracked, &points, stop).await {
+            match self.rescan_if_needed(&mut tracked, &points, stop).await {
                 Ok(Some(totals)) => {
                     all.versions += totals.versions;
                     all.removed += totals.removed;
@@ -408,14 +408,14 @@ impl<E: KvEngine> Collector<E> {
         Ok(())
     }
 
-    /// Scans a range if it has grown significantly. The ranges of the new scan then replace it.
-    async fn rescan_if_grown(
+    /// Scans a range if it needs that. The ranges of the new scan then replace it.
+    async fn rescan_if_needed(
         &mut self,
         tracked: &mut TrackedRange,
         points: &SafePoints,
         stop: &Shutdown,
     ) -> engine_traits::Result<Option<Totals>> {
-        if !tracked.has_grown(&self.engine)? {
+        if !tracked.needs_scan(&self.engine, points)? {
             return Ok(None);
         }
         let data = tracked.data;
@@ -454,7 +454,7 @@ impl<E: KvEngine> Collector<E> {
                     self.compact(data, &range)?;
                 }
 
-                let tracked = TrackedRange::new(&self.engine, data, range)?;
+                let tracked = TrackedRange::new(&self.engine, data, range, pass.rescan_at())?;
                 self.ranges.push(tracked);
             }
             if step.is_done {

@@ -26,6 +26,7 @@ use txn_types::{Key, TimeStamp, WriteRef, WriteType};
 use crate::decision::{self, Decision, VersionAction};
 use crate::progress::NextDue;
 use crate::raw::RawDecision;
+use crate::tracked_range::FutureGarbage;
 
 /// Bytes of deletions after which a step ends, in the middle of a key if need be.
 const BATCH_BYTES: usize = 32 << 10;
@@ -135,6 +136,7 @@ struct OpenRange {
     start: Vec<u8>,
     entries: u64,
     removed: u64,
+    future_garbage: FutureGarbage,
 }
 
 /// A GC pass over one kind of data, run in bounded steps with [`Pass::step`].
@@ -151,6 +153,8 @@ pub struct Pass<E> {
     open_range: OpenRange,
     /// Entries after which a range is closed.
     range_entries: u64,
+    /// That of the range that was closed last.
+    rescan_at: Option<TimeStamp>,
     totals: Totals,
     next_due: NextDue,
     next_expiry: Option<u64>,
@@ -183,6 +187,7 @@ impl<E: KvEngine> Pass<E> {
                 ..OpenRange::default()
             },
             range_entries: RANGE_ENTRIES,
+            rescan_at: None,
             totals: Totals::default(),
             next_due: NextDue::default(),
             next_expiry: None,
@@ -213,6 +218,12 @@ impl<E: KvEngine> Pass<E> {
     /// Like [`Pass::next_due`], for each safe point.
     pub(crate) fn all_next_due(&self) -> &NextDue {
         &self.next_due
+    }
+
+    /// Returns the safe point at which the last [`ScannedRange`] has much garbage again, even
+    /// without further writes.
+    pub(crate) fn rescan_at(&self) -> Option<TimeStamp> {
+        self.rescan_at
     }
 
     /// Returns the earliest Unix time, in seconds, at which a kept value expires.
@@ -340,8 +351,9 @@ impl<E: KvEngine> Pass<E> {
                 if judged.hides {
                     current.hides_from = Some(judged.ts);
                 }
-                for due in due.into_iter().chain(judged.due) {
+                if let Some(due) = due.into_iter().chain(judged.due).min() {
                     self.next_due.note(current.prefix, due);
+                    self.open_range.future_garbage.add(due);
                 }
                 let expiry = self.next_expiry.into_iter().chain(judged.expiry);
                 self.next_expiry = expiry.min();
@@ -399,7 +411,14 @@ impl<E: KvEngine> Pass<E> {
             start,
             entries,
             removed,
+            future_garbage,
         } = std::mem::replace(&mut self.open_range, next);
+
+        let is_worth_a_rescan = future_garbage.versions > entries / COMPACT_SHARE;
+        self.rescan_at = future_garbage
+            .mean_safe_point()
+            .filter(|_| is_worth_a_rescan);
+
         ScannedRange {
             range: start..end,
             is_thinned_out: removed > 0 && removed >= entries / COMPACT_SHARE,

@@ -15,7 +15,7 @@ use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 use test_case::test_case;
 use txn_types::{TimeStamp, WriteType};
 
-use crate::store::{Record, put, records};
+use crate::store::{Record, put, records, versioned};
 
 struct Scene {
     stepper: Stepper,
@@ -224,6 +224,54 @@ fn hot_range_is_collected_during_the_cooldown() {
     scene.engine.fail_writes(false);
     scene.pass_time(Duration::from_secs(2));
     assert_eq!(scene.commits(&[0]), [49]);
+}
+
+/// The records of the deletions are tiny beside the values, and the first safe point after them is
+/// too low to remove anything.
+#[test]
+fn mass_deletion_is_collected_during_the_cooldown() {
+    const KEYS: u8 = 30;
+
+    let config = Config {
+        batch_keys: 1,
+        max_write_bytes_per_sec: ReadableSize(2),
+        poll_interval: ReadableDuration::secs(1),
+        ..Config::default()
+    };
+    let scene = Scene::new(&config);
+
+    let mut values = scene.engine.write_batch();
+    for key in 0..KEYS {
+        let record = version(&[key], 10);
+        put(&scene.engine, &record);
+        values.put(Cf::Default, &versioned(&[key], record.start), &[0; 1000]);
+    }
+    scene.engine.write(values, &WriteOptions::SYNCED).unwrap();
+
+    // The pass takes 18 s, and the cooldown after it nine times as long.
+    put(&scene.engine, &version(&[0], 20));
+    scene.give(20);
+    scene.settings.set(&Config {
+        max_write_bytes_per_sec: ReadableSize(0),
+        ..config
+    });
+    scene.pass_time(Duration::from_secs(20));
+    assert_eq!(records(&scene.engine).len(), usize::from(KEYS));
+
+    for key in (0..KEYS).step_by(2) {
+        let deletion = Record {
+            kind: WriteType::Delete,
+            long: false,
+            ..version(&[key], 40)
+        };
+        put(&scene.engine, &deletion);
+    }
+
+    scene.give(30);
+    assert_eq!(scene.commits(&[2]), [40, 10]);
+
+    scene.give(40);
+    assert_eq!(records(&scene.engine).len(), usize::from(KEYS / 2));
 }
 
 #[test]
