@@ -122,7 +122,7 @@ async fn import_continues_a_cluster_once_its_fence_is_lifted() {
     let (ts_after, id_after) = client.until_served().await;
     assert!(ts_after > ts_before && id_after > id_before);
 
-    // Only the store's heartbeats tell PD who leads.
+    // Only the store's heartbeats tell PD the region's leader.
     let has_leader = |regions: &Value| regions["regions"][0]["leader"]["id"].as_u64();
     pd_api::until(empty[0].address(), "regions", has_leader)
         .await
