@@ -32,7 +32,7 @@ use txn_types::TimeStamp;
 
 use crate::pass::{Data, Pass, ScannedRange, Totals};
 use crate::progress::{NextDue, Progress};
-use crate::tracked_range::{TrackedRange, files_of};
+use crate::tracked_range::{TrackedRange, cfs_to_compact};
 use crate::{Config, metrics};
 
 /// The pause after a step, as a multiple of the step's duration.
@@ -471,7 +471,7 @@ impl<E: KvEngine> Collector<E> {
         let clock = &self.runtime.clock;
         let begun = clock.now();
 
-        for cf in files_of(data) {
+        for cf in cfs_to_compact(&self.engine, data, range)? {
             self.engine
                 .compact_range(*cf, Some(&range.start), Some(&range.end))?;
         }

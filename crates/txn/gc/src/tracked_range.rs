@@ -1,4 +1,4 @@
-//! Decides which of the scanned ranges must not wait for the next full pass.
+//! Estimates the garbage of scanned ranges, to decide what to scan early and what to compact.
 //!
 //! A large, mostly idle store has a cooldown between two full passes. Garbage in a few hot keys, or
 //! from a mass deletion, must not wait for it to end. No engine reports how much garbage a range
@@ -19,6 +19,9 @@ use crate::pass::Data;
 const GROWTH: u64 = 10;
 /// The same for its records alone. That of a deletion is tiny beside the value that it deletes.
 const RECORD_GROWTH: u64 = 4;
+
+/// Records that take less than a range's size divided by this are left to the regular compactions.
+const RECORD_SHARE: u64 = 8;
 
 /// The versions that a scan has kept, and that a later safe point makes garbage.
 #[derive(Clone, Copy, Default)]
@@ -121,10 +124,42 @@ impl TrackedRange {
     }
 }
 
-/// Returns the column families from which a pass deletes.
-pub(crate) fn files_of(data: Data) -> &'static [Cf] {
-    match data {
-        Data::Transactions => &[Cf::Write, Cf::Default],
-        Data::RawVersions => &[Cf::Default],
+/// Returns the column families that are worth a compaction after a pass has removed much of
+/// `range`.
+pub(crate) fn cfs_to_compact<E: KvEngine>(
+    engine: &E,
+    data: Data,
+    range: &Range<Vec<u8>>,
+) -> engine_traits::Result<&'static [Cf]> {
+    let size = Size::of(engine, data, range)?;
+
+    // Beside large values, an SST of records spans many ranges, and each would rewrite it.
+    Ok(match size.record_bytes > size.all_bytes / RECORD_SHARE {
+        true => &[Cf::Write, Cf::Default],
+        false => &[Cf::Default],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_mem::MemEngine;
+    use engine_traits::{WriteBatch as _, WriteOptions};
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case(100 => vec![Cf::Write, Cf::Default])]
+    #[test_case(10_000 => vec![Cf::Default])]
+    fn records_are_compacted_unless_the_values_dwarf_them(value_bytes: usize) -> Vec<Cf> {
+        let engine = MemEngine::new();
+
+        let mut batch = engine.write_batch();
+        batch.put(Cf::Write, b"zk", &[0; 100]);
+        batch.put(Cf::Default, b"zk", &vec![0; value_bytes]);
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+        let range = b"za".to_vec()..b"zz".to_vec();
+        let cfs = cfs_to_compact(&engine, Data::Transactions, &range);
+        cfs.unwrap().to_vec()
     }
 }
