@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{PdServer, SmallDisk, TikvServer, allocated_bytes, get, request};
+use test_cluster::{PdServer, PollPauses, SmallDisk, TikvServer, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::clients;
 use crate::failures::eventually;
 use crate::healing::until_consistent;
+use crate::pd_ctl::Admin;
 use crate::replicas::{FIRST_REGIONS, until, voters};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,9 +20,6 @@ pub(crate) const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\
     pd-store-heartbeat-tick-interval = \"1s\"\nraft-log-gc-threshold = 5\nraft-log-gc-count-limit = 20";
 /// Number of keys written while a store is down.
 const KEYS: usize = 200;
-/// Log GC runs on its own timer, and the store that is killed next may be the one that sent the
-/// snapshot.
-const ROUNDS: usize = 10;
 
 /// Returns the sum of the series of a store's metric that contain all of `words`.
 pub(crate) async fn metric(server: &TikvServer, words: [&str; 2]) -> u64 {
@@ -47,6 +46,10 @@ async fn snapshots(server: &TikvServer) -> u64 {
 /// fail over from a dead store.
 pub(crate) async fn kill(server: &mut TikvServer, endpoint: &str) {
     server.kill().unwrap();
+    until_others_lead(server, endpoint).await;
+}
+
+async fn until_others_lead(server: &TikvServer, endpoint: &str) {
     let dead = server.client_address().to_string();
     let others_lead = ("another leader", FIRST_REGIONS);
     until(endpoint, others_lead, |_, leader| leader != dead).await;
@@ -110,26 +113,59 @@ pub(crate) async fn three_stores_with_last_in(
     (pd, servers)
 }
 
+/// Returns the status of a store's replica of a region.
+async fn replica_status(server: &TikvServer, region_id: u64) -> Value {
+    let response = get(server.status_address(), &format!("/region/{region_id}")).await;
+
+    response.unwrap().body.parse().unwrap()
+}
+
+/// Waits until a store has truncated the Raft log of a region beyond `index`.
+async fn until_truncated_beyond(server: &TikvServer, region_id: u64, index: u64) {
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut pauses = PollPauses::start();
+
+    loop {
+        let status = replica_status(server, region_id).await;
+        let truncated_index = status["raft_apply"]["truncated_state"]["index"].as_u64();
+        if truncated_index.is_some_and(|truncated_index| truncated_index > index) {
+            return;
+        }
+
+        assert!(Instant::now() < deadline, "no log GC: {status}");
+        pauses.pause().await;
+    }
+}
+
 #[tokio::test]
 async fn a_store_catches_up_through_a_snapshot() {
     let (mut pd, mut servers) = three_stores(CONFIG).await;
     let endpoint = pd.address().to_string();
-    for round in 0.. {
-        assert!(round < ROUNDS, "no Raft log was compacted");
-        kill(&mut servers[2], &endpoint).await;
-        write(&servers[0], round).await;
-        let before = snapshots(&servers[0]).await;
-        servers[2].restart().await.unwrap();
-        // Now every quorum needs the store that has come back.
-        kill(&mut servers[1], &endpoint).await;
-        write(&servers[0], round).await;
-        check(&servers[0], round).await;
-        let after = snapshots(&servers[0]).await;
-        servers[1].restart().await.unwrap();
-        if after > before {
-            break;
-        }
-    }
+
+    let admin = Admin::http_only(pd.address());
+    let region = admin.send("GET v1/region/key/away-").await;
+    let region_id = region["id"].as_u64().unwrap();
+
+    // A new region has far fewer entries than half of these writes, so the log of the store that is
+    // down ends before the truncated index.
+    kill(&mut servers[2], &endpoint).await;
+    write(&servers[0], 0).await;
+    until_truncated_beyond(&servers[0], region_id, KEYS as u64 / 2).await;
+
+    // Only the first store can send the snapshot, and every quorum needs the one that returns.
+    let snapshots_before = snapshots(&servers[0]).await;
+    servers[1].kill().unwrap();
+    servers[2].restart().await.unwrap();
+    until_others_lead(&servers[1], &endpoint).await;
+
+    check(&servers[0], 0).await;
+    write(&servers[0], 1).await;
+    check(&servers[0], 1).await;
+    assert!(snapshots(&servers[0]).await > snapshots_before);
+
+    servers[1].restart().await.unwrap();
+    until_consistent(&endpoint).await;
+
     for server in &mut servers {
         server.stop().await.unwrap();
     }
