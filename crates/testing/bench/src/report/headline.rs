@@ -108,6 +108,24 @@ impl Row {
         format!("{mean} ({lowest} to {highest})")
     }
 
+    /// Returns the confidence interval of the mean, unless a line has fewer than two rounds.
+    fn interval(&self) -> Option<(f64, f64)> {
+        let estimate_of = |line: &Line| line.to_estimate().filter(|estimate| estimate.rounds > 1);
+        let estimates: Option<Vec<Estimate>> = self.lines.iter().map(estimate_of).collect();
+
+        match estimates?.as_slice() {
+            [estimate] => Some(estimate.interval()),
+            estimates => Some(Estimate::mean_of(estimates).interval()),
+        }
+    }
+
+    fn interval_text(&self) -> String {
+        match self.interval() {
+            Some((low, high)) => format!("{} to {}", format_value(low), format_value(high)),
+            None => String::new(),
+        }
+    }
+
     fn verdict(&self) -> String {
         let all = self.lines.len();
         let is_met = |line: &&Line| line.verdict() == Verdict::Met;
@@ -155,30 +173,28 @@ pub(super) fn render_front_page(report: &Report) -> String {
             continue;
         }
 
-        let interval = match row.lines.as_slice() {
-            [line] => line.interval(),
-            _ => None,
-        };
-        let interval = interval.map_or(String::new(), |(low, high)| {
-            format!("{} to {}", format_value(low), format_value(high))
-        });
-
+        let interval = row.interval_text();
         let _ = writeln!(text, "| {} | {} | {interval} |", row.label, row.result());
     }
     text
 }
 
 fn table(title: &str, rows: &[Row]) -> String {
-    let mut text = format!("| {title} | Result | Goal | Verdict |\n|---|---:|---:|---|\n");
+    let mut text = format!("| {title} | Result | Interval | Goal | Verdict |\n");
+    text.push_str("|---|---:|---:|---:|---|\n");
 
     for row in rows {
         let label = row.label;
         let result = row.result();
+        let interval = row.interval_text();
         let goal = goal(&row.lines[0]);
         let verdict = row.verdict();
 
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "| {label} | {result} | {goal} | {verdict} |");
+        let _ = writeln!(
+            text,
+            "| {label} | {result} | {interval} | {goal} | {verdict} |"
+        );
     }
     text
 }

@@ -13,7 +13,10 @@ pub(super) fn render(report: &Report, notes: &str) -> String {
     let headline = report.headline();
     if !headline.is_empty() {
         text.push_str("\n## Headline\n\n");
-        text.push_str("A group of measurements shows its geometric mean and its range.\n\n");
+        text.push_str(
+            "A group of measurements shows its geometric mean and its range. Its interval is that \
+             of the mean.\n\n",
+        );
         text.push_str(&headline);
     }
     text.push_str("\n![Plot of the results](plot.svg)\n");

@@ -143,18 +143,24 @@ impl Line {
         }
     }
 
+    /// Returns the estimate of a line that was measured in rounds.
+    pub(crate) fn to_estimate(&self) -> Option<Estimate> {
+        Some(Estimate {
+            value: self.value?,
+            margin: self.noise?,
+            rounds: self.rounds()?,
+        })
+    }
+
     /// Returns the confidence interval, or for a line without rounds the value ± its A/A spread.
     pub(crate) fn interval(&self) -> Option<(f64, f64)> {
-        let (value, margin) = (self.value?, self.noise?);
-        Some(match self.rounds() {
-            Some(rounds) => Estimate {
-                value,
-                margin,
-                rounds,
-            }
-            .interval(),
-            None => (value * (1.0 - margin), value * (1.0 + margin)),
-        })
+        if let Some(estimate) = self.to_estimate() {
+            return Some(estimate.interval());
+        }
+
+        let value = self.value?;
+        let spread = self.noise?;
+        Some((value * (1.0 - spread), value * (1.0 + spread)))
     }
 
     /// Returns whether the goal is missed only because the interval still contains it.

@@ -219,7 +219,12 @@ fn headline_and_plot_sum_up_the_comparisons_with_tikv() {
     let ycsb = |workload: &str, rival: &str, value| {
         let what =
             format!("YCSB {workload}, 32 threads: operations per server CPU-second ÷ {rival}");
-        line("ycsb", &what, Some(value), Some(Target::AtLeast(2.0)))
+
+        Line {
+            noise: Some(0.2),
+            remark: "4 rounds".to_owned(),
+            ..line("ycsb", &what, Some(value), Some(Target::AtLeast(2.0)))
+        }
     };
     let report = Report {
         lines: vec![
@@ -237,10 +242,13 @@ fn headline_and_plot_sum_up_the_comparisons_with_tikv() {
         ..Report::default()
     };
 
-    let expected = "| Operations per server CPU-second ÷ TiKV | Result | Goal | Verdict |\n\
-        |---|---:|---:|---|\n\
-        | YCSB on 12 regions, raw | 2.00 (1.00 to 4.00) | ≥ 2.00 | **met in 1 of 2** |\n\
-        | YCSB on 12 regions, transactions | 3.00 | ≥ 2.00 | met |\n";
+    // The mean of two lines has twice the degrees of freedom, and 1/√2 of the standard error.
+    let expected = "\
+        | Operations per server CPU-second ÷ TiKV | Result | Interval | Goal | Verdict |\n\
+        |---|---:|---:|---:|---|\n\
+        | YCSB on 12 regions, raw | 2.00 (1.00 to 4.00) | 1.84 to 2.18 | ≥ 2.00 | \
+        **met in 1 of 2** |\n\
+        | YCSB on 12 regions, transactions | 3.00 | 2.50 to 3.60 | ≥ 2.00 | met |\n";
     assert_eq!(report.headline(), expected);
 
     let plot = report.plot().unwrap();
