@@ -18,12 +18,14 @@ pub(crate) enum Step {
     /// With the default settings, GC has run twice by its end.
     WarmUp,
     FirstQuiet,
-    Kills,
-    Replacement,
-    AfterReplacement,
     Backup,
     Overload,
     AfterOverload,
+    /// No server has restarted since the first quiet step, so this one shows memory that creeps.
+    MiddleQuiet,
+    Kills,
+    Replacement,
+    AfterReplacement,
     /// It precedes the compaction and the deletion, which would make it look better.
     LastQuiet,
     Compaction,
@@ -44,7 +46,7 @@ pub(crate) enum Demand {
 }
 
 /// Each step with its minutes in a run of four hours. One with work to do lasts until that is done.
-const STEPS: [(Step, f64); 21] = [
+const STEPS: [(Step, f64); 22] = [
     (Step::Fill, 0.0),
     (Step::FirstPeak, 1.0),
     (Step::Upgrade, 5.0),
@@ -52,12 +54,13 @@ const STEPS: [(Step, f64); 21] = [
     (Step::Peak, 4.0),
     (Step::WarmUp, 25.0),
     (Step::FirstQuiet, 30.0),
+    (Step::Backup, 15.0),
+    (Step::Overload, 10.0),
+    (Step::AfterOverload, 10.0),
+    (Step::MiddleQuiet, 30.0),
     (Step::Kills, 5.0),
     (Step::Replacement, 19.0),
     (Step::AfterReplacement, 25.0),
-    (Step::Backup, 15.0),
-    (Step::Overload, 10.0),
-    (Step::AfterOverload, 40.0),
     (Step::LastQuiet, 30.0),
     (Step::Compaction, 0.5),
     (Step::Deletion, 0.0),
@@ -98,6 +101,7 @@ impl Step {
             Step::AfterReplacement | Step::AfterOverload => "steady",
             Step::Backup => "backup",
             Step::Overload => "overload",
+            Step::MiddleQuiet => "middle quiet",
             Step::LastQuiet => "last quiet",
             Step::Compaction | Step::LastCompaction => "compaction",
             Step::Deletion => "deletion",
@@ -127,16 +131,18 @@ mod tests {
     #[test]
     fn default_run_has_four_hours_of_load_and_two_without_a_restart() {
         let steps = steps(&Settings::of(&[]));
-        let minutes_after = |first: Step| {
-            let later = steps.iter().filter(|(step, _)| *step > first);
-            let loaded = later.filter(|(step, _)| step.demand() != Demand::None);
+        let minutes_between = |first: Step, last: Step| {
+            let between = steps
+                .iter()
+                .filter(|(step, _)| first < *step && *step < last);
+            let loaded = between.filter(|(step, _)| step.demand() != Demand::None);
 
             loaded.map(|(_, length)| length.as_secs_f64()).sum::<f64>() / 60.0
         };
 
         assert!(steps.is_sorted_by_key(|(step, _)| *step));
-        assert!(minutes_after(Step::Fill) > 239.99);
-        assert!(minutes_after(Step::Replacement) > 120.0);
+        assert!(minutes_between(Step::Fill, Step::Verification) > 239.99);
+        assert!(minutes_between(Step::Upgrade, Step::Kills) > 120.0);
     }
 
     #[test]

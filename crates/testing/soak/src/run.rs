@@ -294,6 +294,7 @@ impl Work<'_> {
             | Step::AfterReplacement
             | Step::Overload
             | Step::AfterOverload
+            | Step::MiddleQuiet
             | Step::LastQuiet
             | Step::Reclaim => Ok(()),
         }

@@ -5,7 +5,7 @@ use crate::monitor::Summary;
 use crate::plan::{self, Step};
 use crate::state::State;
 
-/// How much a figure may grow from the first quiet step to the last.
+/// How much a figure may grow from the first quiet step to a later one.
 const DRIFT_MAX: f64 = 1.25;
 const WRITE_PAUSE_SECONDS_MAX: f64 = 2.0;
 const OVERLOAD_THROUGHPUT_MIN: f64 = 0.8;
@@ -67,10 +67,10 @@ pub(super) fn goals(state: &State) -> Vec<Goal> {
         figure: Some(state.problems.count(problem) as f64),
         bound: Bound::Zero,
     };
-    let drift = |name, figure: fn(&Summary) -> f64| Goal {
+    let drift = |name, later_step, figure: fn(&Summary) -> f64| Goal {
         name,
         figure: ratio(
-            figure_of(Step::LastQuiet, figure),
+            figure_of(later_step, figure),
             figure_of(Step::FirstQuiet, figure),
         ),
         bound: Bound::AtMost(DRIFT_MAX),
@@ -81,17 +81,21 @@ pub(super) fn goals(state: &State) -> Vec<Goal> {
         bound: Bound::AtMost(SPACE_AMPLIFICATION_MAX),
     };
 
+    let memory = |step: &Summary| step.memory_bytes;
+    let cpu = Summary::cpu_us_per_operation;
+    let p99 = |step: &Summary| step.p99_ms;
+
     vec![
         never("wrong or lost values", Problem::WrongValue),
         never("kills for lack of memory", Problem::OutOfMemory),
         never("other exits of a server", Problem::Exit),
         never("failures of the watch", Problem::Watch),
-        drift("memory, last quiet step ÷ first", |step| step.memory_bytes),
-        drift(
-            "CPU per operation, last quiet step ÷ first",
-            Summary::cpu_us_per_operation,
-        ),
-        drift("p99, last quiet step ÷ first", |step| step.p99_ms),
+        drift("memory, middle quiet ÷ first", Step::MiddleQuiet, memory),
+        drift("memory, last quiet ÷ first", Step::LastQuiet, memory),
+        drift("CPU/op, middle quiet ÷ first", Step::MiddleQuiet, cpu),
+        drift("CPU/op, last quiet ÷ first", Step::LastQuiet, cpu),
+        drift("p99, middle quiet ÷ first", Step::MiddleQuiet, p99),
+        drift("p99, last quiet ÷ first", Step::LastQuiet, p99),
         Goal {
             name: "longest time without a successful write, s",
             figure: state.peak_rate().map(|_| state.totals.write_pause_seconds),
@@ -142,9 +146,12 @@ mod tests {
         state
     }
 
-    #[test_case(Step::LastQuiet, |step| step.memory_bytes = 13.0, "memory")]
-    #[test_case(Step::LastQuiet, |step| step.cpu_seconds = 13.0, "CPU")]
-    #[test_case(Step::LastQuiet, |step| step.p99_ms = 13.0, "p99")]
+    #[test_case(Step::MiddleQuiet, |step| step.memory_bytes = 13.0, "memory, middle")]
+    #[test_case(Step::MiddleQuiet, |step| step.cpu_seconds = 13.0, "CPU/op, middle")]
+    #[test_case(Step::MiddleQuiet, |step| step.p99_ms = 13.0, "p99, middle")]
+    #[test_case(Step::LastQuiet, |step| step.memory_bytes = 13.0, "memory, last")]
+    #[test_case(Step::LastQuiet, |step| step.cpu_seconds = 13.0, "CPU/op, last")]
+    #[test_case(Step::LastQuiet, |step| step.p99_ms = 13.0, "p99, last")]
     #[test_case(Step::Overload, |step| step.succeeded = 79, "successful")]
     #[test_case(Step::LastQuiet, |step| step.mean_data_bytes = 16.0, "data files in")]
     #[test_case(Step::Reclaim, |step| step.last_data_bytes = 16.0, "data files after")]
