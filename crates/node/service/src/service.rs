@@ -19,9 +19,7 @@ use grpcio::{
     ServerStreamingSink, UnarySink, WriteFlags,
 };
 use kv::Engine;
-use kvproto::raft_serverpb::{
-    Done, RaftMessage, SnapshotChunk, TabletSnapshotRequest, TabletSnapshotResponse,
-};
+use kvproto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchRaftMessage, Tikv};
 use lock_manager::LockManager;
 use protobuf::Message;
@@ -399,14 +397,5 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         sink: ClientStreamingSink<Done>,
     ) {
         self.stores.snapshot(ctx, stream, sink);
-    }
-
-    fn tablet_snapshot(
-        &mut self,
-        ctx: RpcContext<'_>,
-        stream: RequestStream<TabletSnapshotRequest>,
-        sink: DuplexSink<TabletSnapshotResponse>,
-    ) {
-        self.stores.tablet_snapshot(ctx, stream, sink);
     }
 }

@@ -6,13 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use data_files::internal::DataFiles;
-use grpcio::{
-    ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
-};
-use kvproto::raft_serverpb::{
-    Done, RaftMessage, SnapshotChunk, TabletSnapshotRequest, TabletSnapshotResponse,
-};
-use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchRaftMessage, Tikv};
+use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
+use kvproto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
+use kvproto::tikvpb::{BatchRaftMessage, Tikv};
 use runtime::Runtime;
 use security::internal::Gate;
 
@@ -99,8 +95,7 @@ impl RaftService {
     }
 }
 
-/// RPCs not listed here respond with `UNIMPLEMENTED` through the generated trait's default. That
-/// default does not work for request streams, so all RPCs with one are listed.
+/// RPCs not listed here respond with `UNIMPLEMENTED` through the generated trait's default.
 impl Tikv for RaftService {
     fn raft(
         &mut self,
@@ -136,24 +131,6 @@ impl Tikv for RaftService {
             Some(receiver) => receiver.serve(&ctx, self.gate.caller(&ctx), stream, sink),
             None => reject_stream(&ctx, stream, sink.fail(unimplemented())),
         }
-    }
-
-    fn tablet_snapshot(
-        &mut self,
-        ctx: RpcContext<'_>,
-        stream: RequestStream<TabletSnapshotRequest>,
-        sink: DuplexSink<TabletSnapshotResponse>,
-    ) {
-        reject_stream(&ctx, stream, sink.fail(unimplemented()));
-    }
-
-    fn batch_commands(
-        &mut self,
-        ctx: RpcContext<'_>,
-        stream: RequestStream<BatchCommandsRequest>,
-        sink: DuplexSink<BatchCommandsResponse>,
-    ) {
-        reject_stream(&ctx, stream, sink.fail(unimplemented()));
     }
 }
 

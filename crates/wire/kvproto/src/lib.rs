@@ -4,6 +4,7 @@
 
 pub mod bounded;
 mod boxed;
+mod defaults;
 
 pub use kvproto_messages::eraftpb;
 

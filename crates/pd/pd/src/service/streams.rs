@@ -31,16 +31,6 @@ const TSO_CHUNK: usize = 256;
 /// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 
-/// Rejects an unimplemented stream. The generated default drops the requests before the status is
-/// sent, which cancels the call, and the client may see that instead. Here they are kept until
-/// then.
-pub(super) async fn unserved<Req, Resp>(requests: RequestStream<Req>, sink: DuplexSink<Resp>) {
-    let status = RpcStatus::new(RpcStatusCode::UNIMPLEMENTED);
-    // The client may have gone.
-    let _ = sink.fail(status).await;
-    drop(requests);
-}
-
 /// Why a stream ends early.
 enum End {
     /// With this status.

@@ -10,6 +10,7 @@
 
 mod agreement;
 mod bounded;
+mod defaults;
 mod difference;
 mod recursion;
 mod schema;
