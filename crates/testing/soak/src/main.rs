@@ -1,12 +1,8 @@
 //! The program's entry point: parses the flags, runs the steps, and prints the verdict.
 #![doc = include_str!("../README.md")]
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program for people at a terminal: printing is its output"
-)]
 
 mod cluster;
+mod console;
 mod flags;
 mod load;
 mod monitor;
@@ -14,8 +10,10 @@ mod plan;
 mod report;
 mod run;
 mod state;
+mod stop;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::Parser as _;
 
@@ -31,14 +29,14 @@ async fn main() -> ExitCode {
     match soak(Flags::parse()).await {
         Ok(exit_code) => exit_code,
         Err(error) => {
-            eprintln!("soak: {error:#}");
+            console::print_error(&error);
             ExitCode::FAILURE
         }
     }
 }
 
 async fn soak(flags: Flags) -> anyhow::Result<ExitCode> {
-    let directory = Directory::lock(&flags.dir)?;
+    let directory = Arc::new(Directory::lock(&flags.dir)?);
     let mut state = directory.open_state(&flags.settings)?;
 
     // A run that fails gets its report too.

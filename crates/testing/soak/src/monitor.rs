@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Access, Servers};
+use crate::console;
 use crate::load::{Counts, Problem, Workload};
 use crate::plan::Step;
 use crate::state::Directory;
@@ -219,7 +220,8 @@ impl<'a> Monitor<'a> {
             samples += 1;
             if samples % SAMPLES_PER_PROGRESS_LINE == 0 {
                 let minutes = began.elapsed().as_secs_f64() / 60.0;
-                println!("{title} {minutes:4.1} min: {}", self.progress(&sample));
+                let progress = self.progress(&sample);
+                console::print_line(&format!("{title} {minutes:4.1} min: {progress}"));
             }
         }
     }
@@ -290,9 +292,9 @@ impl<'a> Monitor<'a> {
         let exits = servers.restart_exited()?;
         let has_exits = !exits.is_empty();
 
-        let mut problems = self.workload.problems.lock();
+        let problems = &self.workload.problems;
         for (problem, description) in exits {
-            problems.add(problem, description);
+            problems.report(problem, &description);
         }
 
         let count = problems.count(Problem::Exit) + problems.count(Problem::OutOfMemory);
@@ -340,7 +342,7 @@ impl<'a> Monitor<'a> {
         if self.own_servers.is_none() {
             let address = &self.status_addresses[number];
             let description = format!("the server at {address} has restarted");
-            self.workload.report(Problem::Exit, description);
+            self.workload.problems.report(Problem::Exit, &description);
         }
     }
 

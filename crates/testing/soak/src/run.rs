@@ -2,26 +2,25 @@
 //!
 //! A step that is interrupted starts again, so that no result spans a restart of the servers.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Access, Servers};
-use crate::load::{Generator, Ledger, Pace, Rows, Saved, Workload};
+use crate::load::{Generator, Ledger, Pace, ProblemLog, Rows, Saved, Workload};
 use crate::monitor::Monitor;
 use crate::plan::{self, Demand, Step};
 use crate::state::{Directory, State, remove_directory};
+use crate::{console, report, stop};
 
 const LEDGER: &str = "ledger";
 
 /// Runs until the last step has ended, a signal arrives, or `stop_after` has passed.
 pub(crate) async fn go_on(
-    directory: &Directory,
+    directory: &Arc<Directory>,
     state: &mut State,
     stop_after: Option<Duration>,
 ) -> anyhow::Result<()> {
@@ -31,13 +30,13 @@ pub(crate) async fn go_on(
     };
 
     let filled_rows = Rows::count_for(state.settings.data.bytes())?;
-    let mut stop = std::pin::pin!(stop_request(stop_after)?);
+    let mut stop = std::pin::pin!(stop::request(stop_after)?);
 
     let given = Access::of_given(&state.settings.given, directory.path("tikv-ctl.log"));
     let (access, own_servers) = if let Some(access) = given {
         (access, None)
     } else {
-        println!("soak: starting three servers");
+        console::notice("starting three servers");
         let servers = tokio::select! {
             () = &mut stop => return Ok(()),
             servers = Servers::start(directory, &state.settings.own, next_step) => servers?,
@@ -68,7 +67,7 @@ pub(crate) async fn go_on(
     let outcome = tokio::select! {
         outcome = run.perform(&steps) => outcome,
         () = stop => {
-            println!("soak: stopping");
+            console::notice("stopping");
             Ok(())
         }
     };
@@ -86,31 +85,9 @@ pub(crate) async fn go_on(
     }
 }
 
-/// Installs the signal handlers, and returns a future that ends when the run is to stop.
-fn stop_request(after: Option<Duration>) -> anyhow::Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let deadline = after.map(|time| Instant::now() + time);
-
-    Ok(async move {
-        let time_is_up = async {
-            match deadline {
-                Some(deadline) => sleep_until(deadline).await,
-                None => pending().await,
-            }
-        };
-
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            () = time_is_up => {}
-        }
-    })
-}
-
 /// Connects, and makes sure that the prefix is this run's.
 async fn open_workload(
-    directory: &Directory,
+    directory: &Arc<Directory>,
     state: &mut State,
     access: &Access,
     filled_rows: u32,
@@ -128,8 +105,17 @@ async fn open_workload(
         }
     };
 
+    if ledger.lacks_writes() {
+        state.was_killed = true;
+        directory.save_state(state)?;
+    }
+    if state.was_killed {
+        console::notice(&format!("warning: {}", report::KILLED_EXPLANATION));
+    }
+
     let client = access.connect().await?;
-    let workload = Workload::new(client, rows, filled_rows, ledger, state.problems.clone());
+    let problems = ProblemLog::new(Arc::clone(directory), state.problems.clone());
+    let workload = Workload::new(client, rows, filled_rows, ledger, problems);
 
     if state.has_claimed_prefix {
         workload.check_claim().await?;
@@ -154,7 +140,7 @@ struct Run<'a> {
 impl Run<'_> {
     async fn perform(&mut self, steps: &[(Step, Duration)]) -> anyhow::Result<()> {
         if self.work.directory.path(LEDGER).exists() {
-            println!("soak: verifying the rows that were written before the stop");
+            console::notice("verifying the rows that were written before the stop");
             self.perform_one(Step::Verification, Duration::ZERO, "verification")
                 .await?;
             self.monitor.end_step(Step::Verification).await?;
@@ -164,8 +150,8 @@ impl Run<'_> {
         for (index, &(step, length)) in steps.iter().enumerate().skip(self.state.finished.len()) {
             let title = format!("step {} of {}, {}", index + 1, steps.len(), step.name());
             match length.as_secs() / 60 {
-                0 => println!("soak: {title}"),
-                minutes => println!("soak: {title}, for {minutes} min"),
+                0 => console::notice(&title),
+                minutes => console::notice(&format!("{title}, for {minutes} min")),
             }
 
             self.prepare(step).await?;
@@ -245,7 +231,7 @@ impl Run<'_> {
         directory.replace(LEDGER, &ledger)?;
 
         self.state.totals = self.monitor.totals.clone();
-        self.state.problems = workload.problems.lock().clone();
+        self.state.problems = workload.problems.save()?;
         directory.save_state(self.state)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use runtime::Rng;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::flags::Settings;
@@ -15,6 +16,7 @@ use crate::plan::Step;
 
 const LOCK: &str = "lock";
 const STATE: &str = "state.json";
+const PROBLEMS: &str = "problems.json";
 const SAMPLES: &str = "samples.jsonl";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,6 +30,11 @@ pub(crate) struct State {
     /// The steps that have ended, in their order.
     pub(crate) finished: Vec<(Step, Summary)>,
     pub(crate) totals: Totals,
+    /// Whether the program was ever killed before it had saved its ledger. The run then cannot
+    /// tell a row that the cluster has lost from one that a forgotten write has deleted.
+    pub(crate) was_killed: bool,
+    /// The problems have a file of their own, which is also written during a step.
+    #[serde(skip)]
     pub(crate) problems: Problems,
 }
 
@@ -39,6 +46,7 @@ impl State {
             has_claimed_prefix: false,
             finished: Vec::new(),
             totals: Totals::default(),
+            was_killed: false,
             problems: Problems::default(),
         }
     }
@@ -90,16 +98,14 @@ impl Directory {
 
     /// Returns the state of the run in this directory, or of a new one.
     pub(crate) fn open_state(&self, settings: &Settings) -> anyhow::Result<State> {
-        let Some(json) = self.read(STATE)? else {
+        let Some(mut state) = self.read_json::<State>(STATE)? else {
             let state = State::new(settings.clone());
             self.save_state(&state)?;
             return Ok(state);
         };
+        state.problems = self.read_json(PROBLEMS)?.unwrap_or_default();
 
-        let mut state: State = serde_json::from_slice(&json)
-            .with_context(|| format!("failed to parse {}", self.path(STATE).display()))?;
-
-        // Until then the run has written nothing, and a wrong flag can be corrected.
+        // Before its claim, the run has written nothing, so the user can correct any flag.
         if state.has_claimed_prefix {
             check_same_settings(&state.settings, settings)?;
         }
@@ -109,6 +115,10 @@ impl Directory {
 
     pub(crate) fn save_state(&self, state: &State) -> anyhow::Result<()> {
         self.replace(STATE, &serde_json::to_vec_pretty(state)?)
+    }
+
+    pub(crate) fn save_problems(&self, problems: &Problems) -> anyhow::Result<()> {
+        self.replace(PROBLEMS, &serde_json::to_vec_pretty(problems)?)
     }
 
     pub(crate) fn add_sample(&self, sample: &Sample) -> anyhow::Result<()> {
@@ -141,9 +151,19 @@ impl Directory {
         }
     }
 
+    fn read_json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+        let Some(json) = self.read(name)? else {
+            return Ok(None);
+        };
+
+        let parsed = serde_json::from_slice(&json)
+            .with_context(|| format!("failed to parse {}", self.path(name).display()))?;
+        Ok(Some(parsed))
+    }
+
     /// Writes a file atomically.
     pub(crate) fn replace(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
-        let staged = self.path("staged");
+        let staged = self.path(&format!("{name}.staged"));
 
         let write = || {
             let mut file = File::create(&staged)?;

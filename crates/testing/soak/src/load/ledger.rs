@@ -4,6 +4,8 @@
 //! 2. A write that has failed may still commit, but not after a later one, which conflicts with it.
 //! 3. So a read must return a version from the one acknowledged before it began, up to the one
 //!    attempted before it ended.
+//! 4. A killed run has forgotten its last attempts. The first read of a row then accepts any later
+//!    version, and some later version is always a deletion, so that read cannot notice a lost row.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -12,13 +14,25 @@ use anyhow::{bail, ensure};
 
 use super::rows::{Row, Rows, Version};
 
-/// The attempted version of a row that a killed run may have written after it saved the ledger.
-const UNKNOWN: Version = Version::MAX;
-
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Entry {
     acknowledged: Version,
-    attempted: Version,
+    attempted: Attempted,
+}
+
+/// The last version of a row that the run has sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempted {
+    Known(Version),
+    /// The run was killed, and has not read the row since.
+    Unknown,
+}
+
+impl Entry {
+    const UNWRITTEN: Entry = Entry {
+        acknowledged: 0,
+        attempted: Attempted::Known(0),
+    };
 }
 
 /// When a ledger was saved. It is the first byte of the file.
@@ -52,19 +66,38 @@ impl Ledger {
     pub(crate) fn new(rows: Rows, count: Row) -> Ledger {
         Ledger {
             rows,
-            entries: vec![Entry::default(); count as usize],
+            entries: vec![Entry::UNWRITTEN; count as usize],
             in_flight: HashSet::new(),
             may_lack_rows: false,
         }
     }
 
+    /// Returns whether the cluster may have writes that a kill has erased from this ledger.
+    pub(crate) fn lacks_writes(&self) -> bool {
+        let is_unknown = |entry: &Entry| entry.attempted == Attempted::Unknown;
+
+        self.may_lack_rows || self.entries.iter().any(is_unknown)
+    }
+
     pub(crate) fn encode(&self, saved: Saved) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(1 + size_of_val(&*self.entries));
+        // A run may stop again before it has read all rows after a kill.
+        let saved = if self.lacks_writes() {
+            Saved::BeforeMoreWrites
+        } else {
+            saved
+        };
+
+        let mut bytes = Vec::with_capacity(1 + self.entries.len() * size_of::<[Version; 2]>());
         bytes.push(saved as u8);
 
         for entry in &self.entries {
+            let attempted = match entry.attempted {
+                Attempted::Known(version) => version,
+                Attempted::Unknown => entry.acknowledged,
+            };
+
             bytes.extend(entry.acknowledged.to_be_bytes());
-            bytes.extend(entry.attempted.to_be_bytes());
+            bytes.extend(attempted.to_be_bytes());
         }
         bytes
     }
@@ -82,9 +115,9 @@ impl Ledger {
         let entries = pairs.iter().map(|&[acknowledged, attempted]| Entry {
             acknowledged: Version::from_be_bytes(acknowledged),
             attempted: if is_final {
-                Version::from_be_bytes(attempted)
+                Attempted::Known(Version::from_be_bytes(attempted))
             } else {
-                UNKNOWN
+                Attempted::Unknown
             },
         });
 
@@ -101,7 +134,7 @@ impl Ledger {
     }
 
     pub(super) fn add_row(&mut self) -> Row {
-        self.entries.push(Entry::default());
+        self.entries.push(Entry::UNWRITTEN);
         self.row_count() - 1
     }
 
@@ -118,7 +151,7 @@ impl Ledger {
 
         let unknown = Entry {
             acknowledged: 0,
-            attempted: UNKNOWN,
+            attempted: Attempted::Unknown,
         };
         self.entries.resize(last_row as usize + 1, unknown);
         Ok(())
@@ -135,7 +168,9 @@ impl Ledger {
             Intent::Change => true,
             Intent::Fill => entry.acknowledged == 0,
             Intent::Delete => {
-                entry.attempted > entry.acknowledged || !self.rows.is_absent(row, entry.attempted)
+                let is_settled = entry.attempted == Attempted::Known(entry.acknowledged);
+
+                !is_settled || !self.rows.is_absent(row, entry.acknowledged)
             }
         }
     }
@@ -145,13 +180,16 @@ impl Ledger {
         assert!(self.in_flight.insert(row), "row {row} has two writes");
 
         let entry = &mut self.entries[row as usize];
-        assert_ne!(entry.attempted, UNKNOWN, "row {row} has not been read");
-
-        entry.attempted = match intent {
-            Intent::Change | Intent::Fill => entry.attempted + 1,
-            Intent::Delete => self.rows.first_absent(row, entry.attempted + 1),
+        let Attempted::Known(last_version) = entry.attempted else {
+            panic!("row {row} has not been read since the kill");
         };
-        entry.attempted
+
+        let version = match intent {
+            Intent::Change | Intent::Fill => last_version + 1,
+            Intent::Delete => self.rows.first_absent(row, last_version + 1),
+        };
+        entry.attempted = Attempted::Known(version);
+        version
     }
 
     pub(super) fn acknowledge(&mut self, row: Row, version: Version) {
@@ -170,20 +208,27 @@ impl Ledger {
     }
 
     /// Judges a read that has just ended. `found` is `None` if the row was absent.
-    pub(super) fn check(
+    ///
+    /// The first read of a row after a kill also sets its versions to the one that it has found.
+    pub(super) fn record_read(
         &mut self,
         row: Row,
         floor: Version,
         found: Option<Version>,
     ) -> Result<(), String> {
         let entry = &mut self.entries[row as usize];
-        let ceiling = entry.attempted;
         let version = found.unwrap_or_else(|| self.rows.first_absent(row, floor));
 
-        if ceiling == UNKNOWN {
-            entry.acknowledged = version.max(floor);
-            entry.attempted = entry.acknowledged;
-        }
+        let ceiling = match entry.attempted {
+            Attempted::Known(attempted) => attempted,
+            Attempted::Unknown => {
+                let learned = version.max(floor);
+
+                entry.acknowledged = learned;
+                entry.attempted = Attempted::Known(learned);
+                learned
+            }
+        };
 
         if (floor..=ceiling).contains(&version) {
             return Ok(());
@@ -192,8 +237,8 @@ impl Ledger {
         let key = self.rows.key(row);
         let found = found.map_or("no value".to_owned(), |found| format!("version {found}"));
         Err(format!(
-            "{key} has {found}, but version {floor} was acknowledged, and {} was the last sent",
-            entry.attempted
+            "{key} has {found}, but version {floor} was acknowledged, and {ceiling} was the last \
+             sent"
         ))
     }
 }
@@ -221,7 +266,7 @@ mod tests {
     fn accepts(ledger: &mut Ledger, found: Option<Version>) -> bool {
         let floor = ledger.floors(ROW..ROW + 1)[0];
 
-        ledger.check(ROW, floor, found).is_ok()
+        ledger.record_read(ROW, floor, found).is_ok()
     }
 
     fn reopened(saved: Saved) -> Ledger {
@@ -250,6 +295,19 @@ mod tests {
         ledger.acknowledge(ROW, version);
         assert!(accepts(&mut ledger, None) && !accepts(&mut ledger, Some(2)));
         assert!(!ledger.needs(ROW, Intent::Delete));
+    }
+
+    #[test]
+    fn ledger_of_a_killed_run_lacks_writes_even_after_a_regular_stop() {
+        assert!(!reopened(Saved::AfterLastWrite).lacks_writes());
+
+        let killed = reopened(Saved::BeforeMoreWrites);
+        assert!(killed.lacks_writes());
+
+        let bytes = killed.encode(Saved::AfterLastWrite);
+        let mut stopped = Ledger::decode(Rows::for_tests(), &bytes).unwrap();
+        assert!(stopped.lacks_writes());
+        assert!(stopped.extend_to(ROW + 1).is_ok());
     }
 
     #[test]

@@ -13,5 +13,5 @@ pub(crate) use self::ledger::{Ledger, Saved};
 pub(crate) use self::meter::Counts;
 pub(crate) use self::operations::Workload;
 pub(crate) use self::pace::{Generator, Pace};
-pub(crate) use self::problems::{Problem, Problems};
+pub(crate) use self::problems::{Problem, ProblemLog, Problems};
 pub(crate) use self::rows::Rows;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::ledger::{Intent, Ledger};
 use super::meter::Meter;
 use super::passes::{BLOCK_ROWS, is_in_deleted_half};
-use super::problems::{Problem, Problems};
+use super::problems::{Problem, ProblemLog};
 use super::rows::{Row, Rows, Version};
 use super::watch::{Commit, Deliveries};
 
@@ -31,7 +31,7 @@ pub(crate) struct Workload {
     pub(crate) rows: Rows,
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) meter: Mutex<Meter>,
-    pub(crate) problems: Mutex<Problems>,
+    pub(crate) problems: ProblemLog,
     /// The share of its rows that the running pass has done, in percent.
     pub(crate) pass_percent: AtomicU64,
     pub(super) deliveries: Mutex<Deliveries>,
@@ -48,14 +48,14 @@ impl Workload {
         rows: Rows,
         filled_rows: Row,
         ledger: Ledger,
-        problems: Problems,
+        problems: ProblemLog,
     ) -> Workload {
         Workload {
             client,
             rows,
             ledger: Mutex::new(ledger),
             meter: Mutex::default(),
-            problems: Mutex::new(problems),
+            problems,
             pass_percent: AtomicU64::new(0),
             deliveries: Mutex::default(),
             filled_rows,
@@ -66,10 +66,6 @@ impl Workload {
 
     pub(crate) fn avoid_deleted_half(&self) {
         self.is_halved.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn report(&self, problem: Problem, description: String) {
-        self.problems.lock().add(problem, description);
     }
 
     /// Performs one random operation.
@@ -195,7 +191,7 @@ impl Workload {
 
         if identity.is_none() {
             let description = format!("{} has a value that was never written", key.escape_ascii());
-            self.report(Problem::WrongValue, description);
+            self.problems.report(Problem::WrongValue, &description);
         }
         identity
     }
@@ -210,13 +206,13 @@ impl Workload {
         let is_in_range = found.keys().all(|row| range.contains(row));
         if !is_in_range || !pairs.is_sorted_by(|left, right| left.0 < right.0) {
             let description = format!("a read of the rows {range:?} has returned {found:?}");
-            self.report(Problem::WrongValue, description);
+            self.problems.report(Problem::WrongValue, &description);
         }
 
         let mut ledger = self.ledger.lock();
         for (row, floor) in range.zip(floors) {
-            if let Err(description) = ledger.check(row, floor, found.get(&row).copied()) {
-                self.report(Problem::WrongValue, description);
+            if let Err(description) = ledger.record_read(row, floor, found.get(&row).copied()) {
+                self.problems.report(Problem::WrongValue, &description);
             }
         }
     }

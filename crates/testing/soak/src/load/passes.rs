@@ -94,7 +94,7 @@ impl Workload {
             && let Some((row, _)) = self.identify(&key, &value)
             && let Err(description) = self.ledger.lock().extend_to(row)
         {
-            self.report(Problem::WrongValue, description);
+            self.problems.report(Problem::WrongValue, &description);
         }
 
         let row_count = self.ledger.lock().row_count();

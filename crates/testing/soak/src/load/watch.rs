@@ -88,7 +88,8 @@ impl Workload {
             };
 
             *self.deliveries.lock() = Deliveries::default();
-            self.report(Problem::Watch, format!("the watch has ended: {reason}"));
+            self.problems
+                .report(Problem::Watch, &format!("the watch has ended: {reason}"));
             sleep_until(Instant::now() + RESTART_PAUSE).await;
         }
     }
@@ -100,7 +101,7 @@ impl Workload {
         while !self.deliveries.lock().expected.is_empty() {
             if Instant::now() >= deadline {
                 let description = format!("the watch has not caught up in {CATCH_UP_MAX:?}");
-                return self.report(Problem::Watch, description);
+                return self.problems.report(Problem::Watch, &description);
             }
             sleep_until(Instant::now() + POLL_INTERVAL).await;
         }
@@ -133,7 +134,7 @@ impl Workload {
                     let problems = self.deliveries.lock().resolve(ts);
 
                     for description in problems {
-                        self.report(Problem::WrongValue, description);
+                        self.problems.report(Problem::WrongValue, &description);
                     }
                 }
                 _ => {}

@@ -5,10 +5,15 @@ mod plot;
 
 pub(crate) use self::goals::Verdict;
 use self::goals::{Bound, Goal};
+use crate::console;
 use crate::flags::Settings;
 use crate::monitor::{GIB, MIB, Summary};
 use crate::plan::{Demand, Step};
 use crate::state::{Directory, State};
+
+pub(crate) const KILLED_EXPLANATION: &str = "The program was killed, and has forgotten its last \
+    writes. It cannot tell a lost row from one that it has deleted, so this run cannot meet the \
+    goal for wrong or lost values. A new run needs another --dir.";
 
 const REPORT: &str = "report.md";
 const PLOTS: &str = "plots.svg";
@@ -28,7 +33,11 @@ pub(crate) fn write(directory: &Directory, state: &State) -> anyhow::Result<Verd
         Verdict::Failed => "The run has failed.",
         Verdict::Unfinished => "The run is unfinished. The same command goes on with it.",
     };
-    let goals = goals_table(state);
+
+    let mut goals = goals_table(state);
+    if state.was_killed {
+        goals = format!("{goals}\n\n{KILLED_EXPLANATION}");
+    }
 
     let mut sections = vec![
         "# Endurance run".to_owned(),
@@ -44,8 +53,8 @@ pub(crate) fn write(directory: &Directory, state: &State) -> anyhow::Result<Verd
     directory.replace(PLOTS, plot::render(&samples)?.as_bytes())?;
     directory.replace(REPORT, (sections.join("\n\n") + "\n").as_bytes())?;
 
-    println!("\n{goals}\n\n{sentence}");
-    println!("report: {}", directory.path(REPORT).display());
+    console::print_line(&format!("\n{goals}\n\n{sentence}"));
+    console::print_line(&format!("report: {}", directory.path(REPORT).display()));
     Ok(verdict)
 }
 

@@ -5,12 +5,13 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use client::{Client, Scan};
 use futures::TryStreamExt as _;
 use serde_json::Value;
 use test_cluster::{TikvServer, binaries, ports_in_a_row};
+use tokio::signal::unix::{SignalKind, signal};
 
 const FAILED: i32 = 1;
 const UNFINISHED: i32 = 4;
@@ -47,17 +48,17 @@ fn signal_after(mut command: Command, words: &str, signal: &str) -> Option<i32> 
         "no line has {words}"
     );
 
-    let kill = format!("kill -{signal} {}", child.id());
-    assert!(
-        Command::new("sh")
-            .args(["-c", &kill])
-            .status()
-            .unwrap()
-            .success()
-    );
+    send_signal(&child, signal);
 
     lines.for_each(drop);
     child.wait().unwrap().code()
+}
+
+fn send_signal(child: &Child, signal: &str) {
+    let kill = format!("kill -{signal} {}", child.id());
+    let status = Command::new("sh").args(["-c", &kill]).status().unwrap();
+
+    assert!(status.success());
 }
 
 async fn given_cluster() -> (TikvServer, Client, String) {
@@ -102,6 +103,9 @@ async fn run_goes_on_after_a_kill_and_notices_a_lost_value() {
     assert_eq!(signal_after(command(), "warm-up", "KILL"), None);
     assert_eq!(signal_after(command(), "warm-up", "INT"), Some(UNFINISHED));
 
+    let report = fs::read_to_string(home.path().join("report.md")).unwrap();
+    assert!(report.contains("The program was killed"), "{report}");
+
     let keys = keys(&client).await;
     assert!(keys.iter().all(|key| key.starts_with("soak/")));
 
@@ -113,6 +117,25 @@ async fn run_goes_on_after_a_kill_and_notices_a_lost_value() {
     assert_eq!(signal_after(command(), "warm-up", "INT"), Some(FAILED));
     let report = fs::read_to_string(home.path().join("report.md")).unwrap();
     assert!(report.contains(&format!("{lost} has no value")), "{report}");
+}
+
+#[tokio::test]
+async fn closed_terminal_stops_the_run() {
+    let (_server, _client, pd) = given_cluster().await;
+    let home = tempfile::tempdir().unwrap();
+
+    // Under `nohup`, the program would inherit an ignored SIGHUP. It inherits no handler.
+    let _handler = signal(SignalKind::hangup()).unwrap();
+
+    let mut command = soak(home.path(), &[&pd]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("peak")));
+    drop(lines);
+
+    send_signal(&child, "HUP");
+    assert_eq!(child.wait().unwrap().code(), Some(UNFINISHED));
 }
 
 #[test]
