@@ -14,6 +14,7 @@ pub mod metrics;
 mod pass;
 mod progress;
 mod raw;
+mod removed_values;
 mod tracked_range;
 
 pub use collector::{Collector, Settings};

@@ -26,6 +26,7 @@ use txn_types::{Key, TimeStamp, WriteRef, WriteType};
 use crate::decision::{self, Decision, VersionAction};
 use crate::progress::NextDue;
 use crate::raw::RawDecision;
+use crate::removed_values::RemovedValues;
 use crate::tracked_range::FutureGarbage;
 
 /// Bytes of deletions after which a step ends, in the middle of a key if need be.
@@ -37,9 +38,12 @@ const RAW_LOWER: &[u8] = b"zr";
 const RAW_UPPER: &[u8] = b"zs";
 /// Entries after which a scanned range is closed. A range is the unit of compaction.
 pub(crate) const RANGE_ENTRIES: u64 = 1 << 18;
-/// A range is worth a compaction if at least one in this many entries was removed. Fewer tombstones
-/// are left to the regular compactions, or steady overwrites would rewrite all data in each pass.
+/// A range is worth a compaction if it has lost one in this many of its entries, or of its bytes.
+/// Less is left to the regular compactions, or steady overwrites would rewrite all data in each
+/// pass.
 const COMPACT_SHARE: u64 = 4;
+/// Fewer bytes alone are not worth a compaction, however small the range is.
+const COMPACT_BYTES_MIN: u64 = 1 << 20;
 
 /// The kind of data that a pass scans.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,6 +140,7 @@ struct OpenRange {
     start: Vec<u8>,
     entries: u64,
     removed: u64,
+    removed_values: RemovedValues,
     future_garbage: FutureGarbage,
 }
 
@@ -278,11 +283,14 @@ impl<E: KvEngine> Pass<E> {
             may_end.then(|| bound_before(&self.next)).flatten()
         };
         drop(iter);
+
+        self.count_values(&gone)?;
         let written_bytes = self.delete(cf, gone)?;
+
         Ok(Step {
             is_done,
             written_bytes,
-            walked: bound.map(|bound| self.close_range(bound)),
+            walked: bound.map(|bound| self.close_range(bound)).transpose()?,
         })
     }
 
@@ -367,6 +375,21 @@ impl<E: KvEngine> Pass<E> {
         }
     }
 
+    fn count_values(&mut self, versions: &[Garbage]) -> engine_traits::Result<()> {
+        for version in versions {
+            let value_key = match self.data {
+                Data::Transactions => version.long_value.as_ref(),
+                Data::RawVersions => Some(&version.record),
+            };
+
+            if let Some(value_key) = value_key {
+                let removed_values = &mut self.open_range.removed_values;
+                removed_values.add(&self.engine, value_key)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes versions from `cf`, except those of keys that were replaced since the step began.
     /// The versions are ordered by user key. Returns the bytes of the deleted keys.
     fn delete(&mut self, cf: Cf, mut versions: Vec<Garbage>) -> engine_traits::Result<u64> {
@@ -402,7 +425,7 @@ impl<E: KvEngine> Pass<E> {
         Ok(bytes)
     }
 
-    fn close_range(&mut self, end: Vec<u8>) -> ScannedRange {
+    fn close_range(&mut self, end: Vec<u8>) -> engine_traits::Result<ScannedRange> {
         let next = OpenRange {
             start: end.clone(),
             ..OpenRange::default()
@@ -411,6 +434,7 @@ impl<E: KvEngine> Pass<E> {
             start,
             entries,
             removed,
+            removed_values,
             future_garbage,
         } = std::mem::replace(&mut self.open_range, next);
 
@@ -419,10 +443,32 @@ impl<E: KvEngine> Pass<E> {
             .mean_safe_point()
             .filter(|_| is_worth_a_rescan);
 
-        ScannedRange {
-            range: start..end,
-            is_thinned_out: removed > 0 && removed >= entries / COMPACT_SHARE,
+        let range = start..end;
+        let has_lost_many_entries = removed > 0 && removed >= entries / COMPACT_SHARE;
+        let is_thinned_out = has_lost_many_entries
+            || self.is_large_part_of(&range, removed_values.estimated_bytes())?;
+
+        Ok(ScannedRange {
+            range,
+            is_thinned_out,
+        })
+    }
+
+    /// The size of the range still includes the removed values, until they are compacted.
+    fn is_large_part_of(
+        &self,
+        range: &EngineRange,
+        removed_bytes: u64,
+    ) -> engine_traits::Result<bool> {
+        if removed_bytes < COMPACT_BYTES_MIN {
+            return Ok(false);
         }
+
+        let engine = &self.engine;
+        let bytes_in = |cf| engine.approximate_data_size(cf, &range.start, &range.end);
+        let range_bytes = bytes_in(Cf::Write)? + bytes_in(Cf::Default)?;
+
+        Ok(removed_bytes >= range_bytes / COMPACT_SHARE)
     }
 }
 

@@ -7,6 +7,7 @@ mod expiry;
 mod golden;
 mod histories;
 mod keyspaces;
+mod large_values;
 mod raw_histories;
 mod replaced_ranges;
 mod store;
