@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use crate::call::{Authorizer, Call};
 use crate::error::{ApiError, Code, Result, invalid};
 use crate::keyspaces::Keyspaces;
-use crate::limits::{BODY_TIMEOUT, REQUEST_BYTES_MIN};
+use crate::limits::{BODY_TIMEOUT, COPIES, REQUEST_BYTES_MIN};
 use crate::memory::{MemoryBudget, Reservation};
 use crate::query::{Query, percent_decoded};
 use crate::routes::{self, Operation, Route};
@@ -167,7 +167,8 @@ impl Api {
                     return Err(self.body_too_large());
                 }
 
-                while (reservations.len() + 1) * REQUEST_BYTES_MIN < bytes.len() + chunk.len() {
+                let needed_bytes = COPIES * (bytes.len() + chunk.len());
+                while (reservations.len() + 1) * REQUEST_BYTES_MIN < needed_bytes {
                     reservations.push(memory.reserve(REQUEST_BYTES_MIN)?);
                 }
                 bytes.extend_from_slice(&chunk);

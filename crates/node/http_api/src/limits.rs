@@ -21,13 +21,19 @@ pub(crate) const PAGE_COUNT_MAX: usize = 100_000;
 /// A page ends with the item that reaches this size.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
-/// The lists that read at once. Further ones wait, because each may gather a whole page.
-pub(crate) const LISTS_MAX: usize = 64;
-
-/// The memory for the requests in flight and for unread responses. A request counts with its body,
-/// and with at least [`REQUEST_BYTES_MIN`].
-pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
+/// The memory that every request counts with.
 pub(crate) const REQUEST_BYTES_MIN: usize = 64 << 10;
+
+/// How many copies of a body or a page exist at once, on its way between the socket and the store.
+pub(crate) const COPIES: usize = 4;
+
+/// The requests in flight may take the server's memory limit divided by this.
+const MEMORY_SHARE: usize = 8;
+/// More requests in flight only increase the latency of each.
+const IN_FLIGHT_BYTES_MAX: usize = 1 << 30;
+
+/// A name with a scoped role may use each limit of the server divided by this.
+pub(crate) const SHARES: usize = 4;
 
 /// The time that a client has to send a body.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,4 +50,24 @@ pub struct Limits {
     pub watches_max: usize,
     /// The open connections, including those of watches.
     pub connections_max: usize,
+    /// The server's `memory-usage-limit`.
+    pub memory_limit_bytes: usize,
+}
+
+impl Limits {
+    /// Returns the memory for the requests in flight and for unread responses.
+    pub(crate) fn in_flight_bytes_max(&self) -> usize {
+        // The share of one name must hold the largest request, with room for its response.
+        let largest_request = COPIES * self.body_bytes_max.max(PAGE_BYTES);
+        let needed = (SHARES + 1) * largest_request;
+
+        let part_of_limit = self.memory_limit_bytes / MEMORY_SHARE;
+        part_of_limit.min(IN_FLIGHT_BYTES_MAX).max(needed)
+    }
+
+    /// Returns how many lists read at once. Further ones wait, because each may gather a whole
+    /// page.
+    pub(crate) fn lists_max(&self) -> usize {
+        self.in_flight_bytes_max() / (COPIES * PAGE_BYTES)
+    }
 }

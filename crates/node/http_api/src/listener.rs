@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 
 use crate::dispatch::Api;
 use crate::keyspaces::Keyspaces;
-use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
+use crate::limits::Limits;
 use crate::memory::MemoryBudget;
 use crate::origin::ANY_HOST;
 use crate::shares::Shares;
@@ -180,9 +180,9 @@ impl Connections {
                 keyspaces,
                 allowed_hosts,
                 body_bytes_max: limits.body_bytes_max,
-                memory: MemoryBudget::new(IN_FLIGHT_BYTES_MAX),
+                memory: MemoryBudget::new(limits.in_flight_bytes_max()),
                 shares: Shares::new(limits),
-                lists: Semaphore::new(LISTS_MAX),
+                lists: Semaphore::new(limits.lists_max()),
                 watches: Arc::new(watches),
                 runtime: runtime.clone(),
             },

@@ -8,11 +8,8 @@ use parking_lot::Mutex;
 use security::internal::Caller;
 use tokio::sync::Semaphore;
 
-use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
+use crate::limits::{Limits, SHARES};
 use crate::watch::FeedQuota;
-
-/// A name may use each limit divided by this.
-const SHARES: usize = 4;
 
 /// The feeds and the catch-ups of a name's watches. Each has a buffer.
 const FEEDS_MAX: usize = 3;
@@ -51,8 +48,8 @@ impl Shares {
         let part_of = |limit: usize| Semaphore::new(limit.div_ceil(SHARES));
         let new_share = || {
             Arc::new(Share {
-                bytes: part_of(IN_FLIGHT_BYTES_MAX).into(),
-                lists: part_of(LISTS_MAX),
+                bytes: part_of(self.limits.in_flight_bytes_max()).into(),
+                lists: part_of(self.limits.lists_max()),
                 catch_ups: Semaphore::new(CATCH_UPS_MAX),
                 feeds: FeedQuota::new(FEEDS_MAX),
                 watches: part_of(self.limits.watches_max).into(),

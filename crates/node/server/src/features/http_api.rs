@@ -118,6 +118,7 @@ fn limits(config: &NodeConfig, open_file_limit: u64) -> Limits {
         body_bytes_max: usize::try_from(api.max_body_size.0).unwrap_or(usize::MAX),
         watches_max,
         connections_max,
+        memory_limit_bytes: usize::try_from(config.memory_plan().limit).unwrap_or(usize::MAX),
     }
 }
 

@@ -7,6 +7,7 @@ mod expiry;
 mod idempotency;
 mod keys;
 mod operations;
+mod overload;
 mod recipes;
 mod records;
 mod transactions;

@@ -1,0 +1,38 @@
+//! A server admits only as many bodies as its memory limit can hold.
+
+use futures::future::select_all;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::{Api, start};
+
+const BODY_BYTES: usize = 4 << 20;
+const UPLOADS: usize = 16;
+
+/// Sends all of a put but its last byte, and returns the start of the response.
+async fn unfinished_put(api: Api) -> String {
+    let head =
+        format!("PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: {BODY_BYTES}\r\n\r\n");
+
+    let mut request = head.into_bytes();
+    request.resize(request.len() + BODY_BYTES - 1, b'v');
+
+    let mut stream = TcpStream::connect(api.0).await.unwrap();
+    stream.write_all(&request).await.unwrap();
+
+    let mut status_line = [0; "HTTP/1.1 429".len()];
+    stream.read_exact(&mut status_line).await.unwrap();
+    String::from_utf8_lossy(&status_line).into_owned()
+}
+
+#[tokio::test]
+async fn small_server_takes_the_largest_body_but_not_many() {
+    let (mut server, api) = start(r#"memory-usage-limit = "512MiB""#).await;
+    api.put("k", vec![b'v'; BODY_BYTES]).await;
+
+    let uploads = (0..UPLOADS).map(|_| Box::pin(unfinished_put(api)));
+    let (first_response, ..) = select_all(uploads).await;
+    assert_eq!(first_response, "HTTP/1.1 429");
+
+    server.stop().await.unwrap();
+}
