@@ -14,7 +14,7 @@ Ctrl-C stops the run. The same command goes on with the step that was interrupte
 Exit codes:
   0  all goals are met
   1  an error, a wrong or lost value, or a server that has exited by itself
-  3  a goal is missed
+  3  a goal is missed or not measured
   4  the run has stopped before its end";
 
 /// Runs hours of verified load, on three servers of its own or on a new cluster of yours, and

@@ -87,6 +87,15 @@ pub(crate) fn steps(settings: &Settings) -> Vec<(Step, Duration)> {
     steps.into_iter().map(scale).collect()
 }
 
+/// Returns the time from the start of the warm-up to the end of the middle quiet step.
+pub(crate) fn time_without_restart(settings: &Settings) -> Duration {
+    let stretch = Step::WarmUp..=Step::MiddleQuiet;
+
+    let steps = steps(settings).into_iter();
+    let within = steps.filter(|(step, _)| stretch.contains(step));
+    within.map(|(_, length)| length).sum()
+}
+
 impl Step {
     pub(crate) fn name(self) -> &'static str {
         match self {

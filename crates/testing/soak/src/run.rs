@@ -37,6 +37,13 @@ pub(crate) async fn go_on(
         (access, None)
     } else {
         console::notice("starting three servers");
+        if Step::WarmUp < next_step && next_step <= Step::MiddleQuiet {
+            console::notice(
+                "warning: the servers restart between the warm-up and the end of the middle quiet \
+                 step, so this run cannot meet the goals that need that time without a restart",
+            );
+        }
+
         let servers = tokio::select! {
             () = &mut stop => return Ok(()),
             servers = Servers::start(directory, &state.settings.own, next_step) => servers?,
@@ -163,6 +170,10 @@ impl Run<'_> {
             if step.demand() == Demand::Saturating {
                 let error = summary.first_error.as_deref().unwrap_or("none has ended");
                 ensure!(summary.succeeded > 0, "no operation has succeeded: {error}");
+            }
+
+            if index + 1 == steps.len() {
+                self.monitor.end_run();
             }
 
             self.state.finished.push((step, summary));

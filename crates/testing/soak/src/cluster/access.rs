@@ -56,6 +56,18 @@ impl Access {
         client.with_context(|| format!("failed to connect to {}", self.pd))
     }
 
+    /// Returns the status address of each store.
+    pub(crate) async fn status_addresses(&self) -> anyhow::Result<Vec<String>> {
+        let stores = self.ask(&["store"]).await?;
+        let stores = stores.as_array().context("tikv-ctl has listed no stores")?;
+
+        let status_address = |store: &Value| {
+            let address = store["status-address"].as_str().map(str::to_owned);
+            address.with_context(|| format!("the store at {} has no status port", store["address"]))
+        };
+        stores.iter().map(status_address).collect()
+    }
+
     /// Runs a command that may take long. Dropping the future kills it.
     pub(crate) async fn run(&self, words: &[&str]) -> anyhow::Result<()> {
         fs::write(&self.log, "")?;

@@ -10,10 +10,16 @@ const DRIFT_MAX: f64 = 1.25;
 const WRITE_PAUSE_SECONDS_MAX: f64 = 2.0;
 const OVERLOAD_THROUGHPUT_MIN: f64 = 0.8;
 const SPACE_AMPLIFICATION_MAX: f64 = 1.5;
+/// A quiet step that serves less has a lighter load, and its p99 omits what was not sent.
+const SERVED_SHARE_MIN: f64 = 0.99;
+/// The data after the last compaction ÷ after the first, up to which GC has evidently removed the
+/// deleted half. It is well above 0.5, because both sizes include the versions that GC still keeps.
+const DATA_LEFT_MAX: f64 = 0.85;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Met,
+    /// A goal is missed, or has no figure.
     Missed,
     /// The run has had a [`Problem`].
     Failed,
@@ -27,18 +33,48 @@ pub(super) enum Bound {
     AtLeast(f64),
 }
 
+/// Why a goal has no figure. Such a goal is not met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unmeasured {
+    StepPending,
+    MetricsMissing,
+    ProgramKilled,
+    ServersRestarted,
+    LoadUnserved,
+    DeletionUncollected,
+}
+
+impl Unmeasured {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Unmeasured::StepPending => "not measured yet",
+            Unmeasured::MetricsMissing => "**not measured**: a server has sent no metrics",
+            Unmeasured::ProgramKilled => "**not verified**: the program was killed",
+            Unmeasured::ServersRestarted => "**not measured**: a server has restarted in between",
+            Unmeasured::LoadUnserved => "**not measured**: too many operations were not served",
+            Unmeasured::DeletionUncollected => {
+                "**not measured**: GC has not freed the deleted rows"
+            }
+        }
+    }
+}
+
+type Figure = Result<f64, Unmeasured>;
+
+/// Selects a figure that a step has only if the servers have sent their metrics.
+type Selector = fn(&Summary) -> Option<f64>;
+
 #[derive(Debug)]
 pub(super) struct Goal {
     pub(super) name: &'static str,
-    /// `None` until its steps have ended.
-    pub(super) figure: Option<f64>,
+    pub(super) figure: Figure,
     pub(super) bound: Bound,
 }
 
 impl Goal {
     /// A ratio of two zeros meets no bound.
     pub(super) fn is_met(&self) -> bool {
-        self.figure.is_some_and(|figure| match self.bound {
+        self.figure.is_ok_and(|figure| match self.bound {
             Bound::Zero => figure == 0.0,
             Bound::AtMost(bound) => figure <= bound,
             Bound::AtLeast(bound) => figure >= bound,
@@ -59,125 +95,156 @@ pub(super) fn verdict(state: &State) -> Verdict {
 }
 
 pub(super) fn goals(state: &State) -> Vec<Goal> {
-    let figure_of = |step, figure: fn(&Summary) -> f64| state.summary(step).map(figure);
-    let ratio = |dividend: Option<f64>, divisor: Option<f64>| Some(dividend? / divisor?);
+    let mut goals = problem_goals(state);
 
-    let never = |name, problem| Goal {
+    goals.push(restart_goal(state));
+    goals.extend(drift_goals(state));
+    goals.extend(availability_goals(state));
+    goals.extend(space_goals(state));
+    goals
+}
+
+fn problem_goals(state: &State) -> Vec<Goal> {
+    let count = |problem| Ok(state.problems.count(problem) as f64);
+    let never = |name, figure| Goal {
         name,
-        figure: Some(state.problems.count(problem) as f64),
+        figure,
         bound: Bound::Zero,
     };
-    let drift = |name, later_step, figure: fn(&Summary) -> f64| Goal {
+
+    let wrong_values = if state.was_killed && state.problems.count(Problem::WrongValue) == 0 {
+        Err(Unmeasured::ProgramKilled)
+    } else {
+        count(Problem::WrongValue)
+    };
+    let mut goals = vec![never("wrong or lost values", wrong_values)];
+
+    // Only the run's own cgroups tell why a server has exited.
+    let settings = &state.settings;
+    if settings.has_own_servers() && settings.own.memory.bytes() > 0 {
+        goals.push(never(
+            "kills for lack of memory",
+            count(Problem::OutOfMemory),
+        ));
+        goals.push(never("other exits of a server", count(Problem::Exit)));
+    } else {
+        goals.push(never("exits of a server", count(Problem::Exit)));
+    }
+
+    goals.push(never("failures of the watch", count(Problem::Watch)));
+    goals
+}
+
+fn restart_goal(state: &State) -> Goal {
+    let planned = plan::time_without_restart(&state.settings);
+    let minutes = state.totals.seconds_without_restart / 60.0;
+
+    Goal {
+        name: "longest load without a restart, min",
+        figure: summary(state, Step::MiddleQuiet).map(|_| minutes),
+        bound: Bound::AtLeast(planned.as_secs_f64() / 60.0),
+    }
+}
+
+fn drift_goals(state: &State) -> [Goal; 6] {
+    let goal = |name, later_step, selector: Selector| Goal {
         name,
-        figure: ratio(
-            figure_of(later_step, figure),
-            figure_of(Step::FirstQuiet, figure),
-        ),
+        figure: drift(state, later_step, selector),
         bound: Bound::AtMost(DRIFT_MAX),
     };
-    let space = |name, bytes, compaction| Goal {
-        name,
-        figure: ratio(bytes, figure_of(compaction, |step| step.last_data_bytes)),
-        bound: Bound::AtMost(SPACE_AMPLIFICATION_MAX),
-    };
 
-    let memory = |step: &Summary| step.memory_bytes;
-    let cpu = Summary::cpu_us_per_operation;
-    let p99 = |step: &Summary| step.p99_ms;
+    let memory: Selector = |step| step.memory_bytes;
+    let cpu: Selector = |step| step.cpu_us_per_operation;
+    let p99: Selector = |step| Some(step.p99_ms);
 
-    vec![
-        never("wrong or lost values", Problem::WrongValue),
-        never("kills for lack of memory", Problem::OutOfMemory),
-        never("other exits of a server", Problem::Exit),
-        never("failures of the watch", Problem::Watch),
-        drift("memory, middle quiet ÷ first", Step::MiddleQuiet, memory),
-        drift("memory, last quiet ÷ first", Step::LastQuiet, memory),
-        drift("CPU/op, middle quiet ÷ first", Step::MiddleQuiet, cpu),
-        drift("CPU/op, last quiet ÷ first", Step::LastQuiet, cpu),
-        drift("p99, middle quiet ÷ first", Step::MiddleQuiet, p99),
-        drift("p99, last quiet ÷ first", Step::LastQuiet, p99),
+    [
+        goal("memory, middle quiet ÷ first", Step::MiddleQuiet, memory),
+        goal("memory, last quiet ÷ first", Step::LastQuiet, memory),
+        goal("CPU/op, middle quiet ÷ first", Step::MiddleQuiet, cpu),
+        goal("CPU/op, last quiet ÷ first", Step::LastQuiet, cpu),
+        goal("p99, middle quiet ÷ first", Step::MiddleQuiet, p99),
+        goal("p99, last quiet ÷ first", Step::LastQuiet, p99),
+    ]
+}
+
+/// Returns a figure of a later quiet step ÷ that of the first.
+fn drift(state: &State, later_step: Step, selector: Selector) -> Figure {
+    let first = summary(state, Step::FirstQuiet)?;
+    let later = summary(state, later_step)?;
+
+    // A restart frees the memory that has crept. Before the last quiet step, the plan has kills.
+    if later_step == Step::MiddleQuiet && later.restarts != first.restarts {
+        return Err(Unmeasured::ServersRestarted);
+    }
+    if first.served_share().min(later.served_share()) < SERVED_SHARE_MIN {
+        return Err(Unmeasured::LoadUnserved);
+    }
+
+    Ok(figure_of(state, later_step, selector)? / figure_of(state, Step::FirstQuiet, selector)?)
+}
+
+fn availability_goals(state: &State) -> [Goal; 2] {
+    let peak_rate = state.peak_rate().ok_or(Unmeasured::StepPending);
+    let overload = summary(state, Step::Overload);
+
+    [
         Goal {
             name: "longest time without a successful write, s",
-            figure: state.peak_rate().map(|_| state.totals.write_pause_seconds),
+            figure: peak_rate.map(|_| state.totals.write_pause_seconds),
             bound: Bound::AtMost(WRITE_PAUSE_SECONDS_MAX),
         },
         Goal {
             name: "successful operations at twice the peak rate ÷ the peak",
-            figure: ratio(figure_of(Step::Overload, Summary::rate), state.peak_rate()),
+            figure: overload.and_then(|step| Ok(step.rate() / peak_rate?)),
             bound: Bound::AtLeast(OVERLOAD_THROUGHPUT_MIN),
         },
-        space(
-            "data files in the last quiet step ÷ after a full compaction",
-            figure_of(Step::LastQuiet, |step| step.mean_data_bytes),
-            Step::Compaction,
-        ),
-        space(
-            "data files after the deletion and its wait ÷ after a full compaction",
-            figure_of(Step::Reclaim, |step| step.last_data_bytes),
-            Step::LastCompaction,
-        ),
     ]
 }
 
-#[cfg(test)]
-mod tests {
-    use test_case::test_case;
-
-    use super::*;
-    use crate::flags::Settings;
-
-    /// Returns a finished run whose steps all have the same result.
-    fn steady_run() -> State {
-        let summary = Summary {
-            seconds: 10.0,
-            succeeded: 100,
-            p99_ms: 10.0,
-            cpu_seconds: 10.0,
-            memory_bytes: 10.0,
-            mean_data_bytes: 10.0,
-            last_data_bytes: 10.0,
-            ..Summary::default()
-        };
-
-        let mut state = State::new(Settings::of(&[]));
-        for (step, _) in plan::steps(&state.settings) {
-            state.finished.push((step, summary.clone()));
-        }
-        state
-    }
-
-    #[test_case(Step::MiddleQuiet, |step| step.memory_bytes = 13.0, "memory, middle")]
-    #[test_case(Step::MiddleQuiet, |step| step.cpu_seconds = 13.0, "CPU/op, middle")]
-    #[test_case(Step::MiddleQuiet, |step| step.p99_ms = 13.0, "p99, middle")]
-    #[test_case(Step::LastQuiet, |step| step.memory_bytes = 13.0, "memory, last")]
-    #[test_case(Step::LastQuiet, |step| step.cpu_seconds = 13.0, "CPU/op, last")]
-    #[test_case(Step::LastQuiet, |step| step.p99_ms = 13.0, "p99, last")]
-    #[test_case(Step::Overload, |step| step.succeeded = 79, "successful")]
-    #[test_case(Step::LastQuiet, |step| step.mean_data_bytes = 16.0, "data files in")]
-    #[test_case(Step::Reclaim, |step| step.last_data_bytes = 16.0, "data files after")]
-    fn worse_step_misses_its_goal(worse: Step, change: fn(&mut Summary), name: &str) {
-        let mut state = steady_run();
-        let mut finished = state.finished.iter_mut();
-        let (_, summary) = finished.find(|(step, _)| *step == worse).unwrap();
-        change(summary);
-
-        let missed = Vec::from_iter(goals(&state).into_iter().filter(|goal| !goal.is_met()));
-        assert!(matches!(&missed[..], [goal] if goal.name.starts_with(name)));
-        assert_eq!(verdict(&state), Verdict::Missed);
-    }
-
-    #[test]
-    fn only_a_finished_run_without_problems_meets_its_goals() {
-        let mut state = steady_run();
-        assert_eq!(verdict(&state), Verdict::Met);
-
-        state.totals.write_pause_seconds = 2.1;
-        assert_eq!(verdict(&state), Verdict::Missed);
-
-        state.finished.pop();
-        assert_eq!(verdict(&state), Verdict::Unfinished);
-
-        state.problems.add(Problem::OutOfMemory, String::new());
-        assert_eq!(verdict(&state), Verdict::Failed);
-    }
+fn space_goals(state: &State) -> [Goal; 2] {
+    [
+        Goal {
+            name: "data files in the last quiet step ÷ after a full compaction",
+            figure: amplification_under_load(state),
+            bound: Bound::AtMost(SPACE_AMPLIFICATION_MAX),
+        },
+        Goal {
+            name: "data files after the deletion and its wait ÷ after a full compaction",
+            figure: amplification_after_deletion(state),
+            bound: Bound::AtMost(SPACE_AMPLIFICATION_MAX),
+        },
+    ]
 }
+
+fn amplification_under_load(state: &State) -> Figure {
+    let loaded = figure_of(state, Step::LastQuiet, |step| step.mean_data_bytes)?;
+
+    Ok(loaded / data_bytes_after(state, Step::Compaction)?)
+}
+
+fn amplification_after_deletion(state: &State) -> Figure {
+    let compacted_before = data_bytes_after(state, Step::Compaction)?;
+    let compacted_after = data_bytes_after(state, Step::LastCompaction)?;
+
+    // Until GC has passed the deletion, a full compaction frees nothing either: the ratio is 1.
+    if compacted_after > DATA_LEFT_MAX * compacted_before {
+        return Err(Unmeasured::DeletionUncollected);
+    }
+
+    Ok(data_bytes_after(state, Step::Reclaim)? / compacted_after)
+}
+
+fn data_bytes_after(state: &State, step: Step) -> Figure {
+    figure_of(state, step, |step| step.last_data_bytes)
+}
+
+fn figure_of(state: &State, step: Step, selector: Selector) -> Figure {
+    selector(summary(state, step)?).ok_or(Unmeasured::MetricsMissing)
+}
+
+fn summary(state: &State, step: Step) -> Result<&Summary, Unmeasured> {
+    state.summary(step).ok_or(Unmeasured::StepPending)
+}
+
+#[cfg(test)]
+mod tests;

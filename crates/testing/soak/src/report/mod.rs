@@ -29,7 +29,7 @@ pub(crate) fn write(directory: &Directory, state: &State) -> anyhow::Result<Verd
 
     let sentence = match verdict {
         Verdict::Met => "All goals are met.",
-        Verdict::Missed => "A goal is missed.",
+        Verdict::Missed => "A goal is missed or not measured.",
         Verdict::Failed => "The run has failed.",
         Verdict::Unfinished => "The run is unfinished. The same command goes on with it.",
     };
@@ -119,16 +119,18 @@ fn goals_table(state: &State) -> String {
 }
 
 fn goal_row(goal: &Goal) -> String {
+    let rounded = |bound: f64| (bound * 100.0).round() / 100.0;
+
     let (bound, decimals) = match goal.bound {
         Bound::Zero => ("0".to_owned(), 0),
-        Bound::AtMost(bound) => (format!("≤ {bound}"), 2),
-        Bound::AtLeast(bound) => (format!("≥ {bound}"), 2),
+        Bound::AtMost(bound) => (format!("≤ {}", rounded(bound)), 2),
+        Bound::AtLeast(bound) => (format!("≥ {}", rounded(bound)), 2),
     };
 
     let (figure, verdict) = match goal.figure {
-        None => (String::new(), "not measured"),
-        Some(figure) if goal.is_met() => (format!("{figure:.decimals$}"), "met"),
-        Some(figure) => (format!("{figure:.decimals$}"), "**missed**"),
+        Err(reason) => (String::new(), reason.text()),
+        Ok(figure) if goal.is_met() => (format!("{figure:.decimals$}"), "met"),
+        Ok(figure) => (format!("{figure:.decimals$}"), "**missed**"),
     };
     format!("| {} | {figure} | {bound} | {verdict} |", goal.name)
 }
@@ -146,12 +148,17 @@ fn steps_table(state: &State) -> String {
 }
 
 fn step_row(step: Step, summary: &Summary) -> String {
+    let cell = |figure: Option<f64>, unit: f64, decimals: usize| match figure {
+        Some(figure) => format!("{:.decimals$}", figure / unit),
+        None => String::new(),
+    };
+
     let mut cells = vec![
         step.name().to_owned(),
         format!("{:.1}", summary.seconds / 60.0),
-        format!("{:.0}", summary.memory_bytes / MIB),
-        format!("{:.2}", summary.last_data_bytes / GIB),
-        format!("{:.0}", summary.last_regions),
+        cell(summary.memory_bytes, MIB, 0),
+        cell(summary.last_data_bytes, GIB, 2),
+        cell(summary.last_regions, 1.0, 0),
     ];
 
     let load_cells = [
@@ -162,7 +169,7 @@ fn step_row(step: Step, summary: &Summary) -> String {
         format!("{:.1}", summary.p99_ms),
         format!("{:.0}", summary.max_ms),
         format!("{:.2}", summary.write_pause_seconds),
-        format!("{:.0}", summary.cpu_us_per_operation()),
+        cell(summary.cpu_us_per_operation, 1.0, 0),
     ];
     match step.demand() {
         Demand::None => cells.extend(load_cells.map(|_| String::new())),

@@ -94,9 +94,9 @@ fn panels(timed: &[(f64, &Sample)]) -> Vec<Panel> {
 
     let server_counts = timed.iter().map(|(_, sample)| sample.servers.len());
     let server_count = server_counts.max().unwrap_or(0);
-    let of_each_server = |figure: fn(&Usage) -> f64| {
+    let of_each_server = |figure: fn(&Usage) -> Option<f64>| {
         let of_one =
-            |number: usize| line(&|sample| sample.servers.get(number)?.as_ref().map(figure));
+            |number: usize| line(&|sample| sample.servers.get(number)?.as_ref().and_then(figure));
         Vec::from_iter((0..server_count).map(of_one))
     };
 
@@ -122,7 +122,7 @@ fn panels(timed: &[(f64, &Sample)]) -> Vec<Panel> {
         Panel {
             title: "Resident memory of each server, MiB",
             axis: Axis::Linear,
-            lines: of_each_server(|usage| usage.memory_bytes / MIB),
+            lines: of_each_server(|usage| Some(usage.memory_bytes / MIB)),
         },
         Panel {
             title: "CPU of all servers per successful operation, µs",
@@ -132,12 +132,12 @@ fn panels(timed: &[(f64, &Sample)]) -> Vec<Panel> {
         Panel {
             title: "Data files of each server, GiB",
             axis: Axis::Linear,
-            lines: of_each_server(|usage| usage.data_bytes / GIB),
+            lines: of_each_server(|usage| Some(usage.data_bytes? / GIB)),
         },
     ]
 }
 
-/// Returns `None` unless the load has run during all these samples.
+/// Returns `None` unless the load has run and the servers have responded during all these samples.
 fn cpu_point(timed: &[(f64, &Sample)]) -> Option<(f64, f64)> {
     let mut cpu_seconds = 0.0;
     let mut operations = 0;
@@ -146,7 +146,7 @@ fn cpu_point(timed: &[(f64, &Sample)]) -> Option<(f64, f64)> {
         if sample.step.demand() == Demand::None {
             return None;
         }
-        cpu_seconds += sample.cpu_seconds;
+        cpu_seconds += sample.cpu_seconds?;
         operations += sample.succeeded;
     }
 

@@ -120,6 +120,28 @@ async fn run_goes_on_after_a_kill_and_notices_a_lost_value() {
 }
 
 #[tokio::test]
+async fn restart_of_a_given_server_while_the_run_is_stopped_is_an_exit() {
+    let (server, _client, pd) = given_cluster().await;
+    let home = tempfile::tempdir().unwrap();
+    let command = || soak(home.path(), &[&pd]);
+
+    assert_eq!(signal_after(command(), "peak", "INT"), Some(UNFINISHED));
+
+    // A server reports its start in whole seconds, so a real restart might come too soon to show.
+    // The run gets an earlier start to remember instead.
+    let path = home.path().join("state.json");
+    let mut state: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let start_time = &mut state["totals"]["start-times"][server.status_address().to_string()];
+    *start_time = Value::from(start_time.as_f64().unwrap() - 1.0);
+    fs::write(&path, state.to_string()).unwrap();
+
+    assert_eq!(signal_after(command(), "peak", "INT"), Some(FAILED));
+
+    let report = fs::read_to_string(home.path().join("report.md")).unwrap();
+    assert!(report.contains("| exits of a server | 1 |"), "{report}");
+}
+
+#[tokio::test]
 async fn closed_terminal_stops_the_run() {
     let (_server, _client, pd) = given_cluster().await;
     let home = tempfile::tempdir().unwrap();
@@ -152,7 +174,14 @@ fn own_servers_pass_every_step_across_an_interrupted_replacement() {
     // The ratios of such short steps mean nothing, so a goal may be missed.
     let (exit_code, printed) = run(command());
     assert!(matches!(exit_code, 0 | 3), "{printed}");
-    assert!(!printed.contains("not measured"), "{printed}");
+    for reason in [
+        "not measured yet",
+        "not verified",
+        "no metrics",
+        "restarted",
+    ] {
+        assert!(!printed.contains(reason), "{printed}");
+    }
 
     let state = fs::read(home.path().join("state.json")).unwrap();
     let state: Value = serde_json::from_slice(&state).unwrap();
