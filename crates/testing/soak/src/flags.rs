@@ -1,9 +1,9 @@
 //! The command line, and the settings that a run keeps from its start to its end.
 
 use std::path::PathBuf;
+use std::str::FromStr as _;
 use std::time::Duration;
 
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, value_parser};
 use online_config::{ReadableDuration, ReadableSize};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ Ctrl-C stops the run. The same command goes on with the step that was interrupte
 Exit codes:
   0  all goals are met
   1  an error, a wrong or lost value, or a server that has exited by itself
+  2  an invalid command line
   3  a goal is missed or not measured
   4  the run has stopped before its end";
 
@@ -40,12 +41,13 @@ impl Flags {
     }
 }
 
-/// The flags that must not change during a run. Each is stored under its name.
+/// The flags that must not change during a run, except for the destination of a log that has not
+/// started. Each is stored under its name.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Settings {
     /// Least time under load; the steps keep their proportions
-    #[arg(long, value_name = "TIME", default_value = "4h")]
+    #[arg(long, value_name = "TIME", default_value = "4h", value_parser = parse_length)]
     pub(crate) length: ReadableDuration,
 
     /// Size of the values of one replica; they do not compress
@@ -53,7 +55,7 @@ pub(crate) struct Settings {
     pub(crate) data: ReadableSize,
 
     /// Prefix of all keys that the run writes; it must have no keys yet
-    #[arg(long, default_value = "soak/", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, default_value = "soak/", value_parser = parse_prefix)]
     pub(crate) prefix: String,
 
     /// Share of the rows that the log backup records, for a disk that cannot hold all writes
@@ -142,6 +144,27 @@ impl Settings {
     }
 }
 
+fn parse_length(text: &str) -> Result<ReadableDuration, String> {
+    let length = ReadableDuration::from_str(text).map_err(|error| error.to_string())?;
+
+    if length.0.is_zero() {
+        return Err("the length must be above 0".to_owned());
+    }
+    Ok(length)
+}
+
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err("the prefix must not be empty");
+    }
+
+    // The backup, the log and the compaction would get other keys than the load: `\x41` is `A`.
+    if text.contains('\\') {
+        return Err("the prefix must have no backslash, which tikv-ctl reads as an escape");
+    }
+    Ok(text.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use test_case::test_case;
@@ -154,7 +177,10 @@ mod tests {
     #[test_case("--keyspace k", false)]
     #[test_case("--pd a:1 --ca-path ca.pem", false)]
     #[test_case("--prefix=", false)]
-    fn flag_that_would_have_no_effect_is_rejected(line: &str, is_accepted: bool) {
+    #[test_case(r"--prefix=a\x41", false)]
+    #[test_case("--length=0s", false)]
+    #[test_case("--length=1s", true)]
+    fn invalid_or_ineffective_flag_is_rejected(line: &str, is_accepted: bool) {
         let words = ["soak"].into_iter().chain(line.split(' '));
 
         assert_eq!(Flags::try_parse_from(words).is_ok(), is_accepted);

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::{Access, Servers};
+use crate::cluster::{Access, LogBackup, Servers};
 use crate::load::{Generator, Ledger, Pace, ProblemLog, Rows, Saved, Workload};
 use crate::monitor::Monitor;
 use crate::plan::{self, Demand, Step};
@@ -140,7 +140,7 @@ struct Run<'a> {
     work: Work<'a>,
     monitor: Monitor<'a>,
     generator: Generator,
-    /// It is empty until the watch starts.
+    /// The task of the watch, once it has started.
     watch: JoinSet<()>,
 }
 
@@ -211,17 +211,17 @@ impl Run<'_> {
         length: Duration,
         title: &str,
     ) -> anyhow::Result<()> {
-        let end = Instant::now() + length;
+        let began = Instant::now();
 
         let work = async {
-            self.work.perform(step).await?;
+            self.work.perform(step, &mut self.state.log_backup).await?;
 
-            // A store reports the size of its files only with its next heartbeat.
-            match step {
-                Step::Compaction | Step::LastCompaction => sleep_until(Instant::now() + length),
-                _ => sleep_until(end),
-            }
-            .await;
+            let end = match step {
+                // A store reports the size of its files only with its next heartbeat.
+                Step::Compaction | Step::LastCompaction => Instant::now() + length,
+                _ => began + length,
+            };
+            sleep_until(end).await;
             Ok(())
         };
 
@@ -253,14 +253,14 @@ struct Work<'a> {
     access: &'a Access,
     own_servers: Option<&'a Servers>,
     workload: &'a Arc<Workload>,
-    /// That of a given cluster.
+    /// The destination of the log backup on a given cluster.
     log_destination: Option<String>,
     logged_percent: u8,
     filled_rows: u32,
 }
 
 impl Work<'_> {
-    async fn perform(&self, step: Step) -> anyhow::Result<()> {
+    async fn perform(&self, step: Step, log_backup: &mut LogBackup) -> anyhow::Result<()> {
         let own_servers = || {
             self.own_servers
                 .context("a fault needs the run's own servers")
@@ -271,7 +271,7 @@ impl Work<'_> {
             Step::Upgrade => own_servers()?.upgrade().await,
             Step::Kills => own_servers()?.kill_each().await,
             Step::Replacement => own_servers()?.replace_last().await,
-            Step::StartLog => self.start_log().await,
+            Step::StartLog => self.start_log(log_backup).await,
             Step::Backup => self.back_up().await,
             Step::Compaction | Step::LastCompaction => self.compact().await,
             Step::Deletion => self.workload.delete_half().await,
@@ -279,10 +279,10 @@ impl Work<'_> {
                 self.workload.until_watch_catches_up().await;
                 self.workload.verify().await
             }
-            Step::StopLog => self.access.run(&["log", "stop"]).await,
+            Step::StopLog => log_backup.stop(self.access).await,
             Step::LogCheck => {
                 let log = self.log().context("the run has no log")?;
-                self.access.run(&["log", "verify", &log]).await
+                log_backup.verify(self.access, &log).await
             }
             Step::FirstPeak
             | Step::Peak
@@ -305,7 +305,7 @@ impl Work<'_> {
         }
     }
 
-    async fn start_log(&self) -> anyhow::Result<()> {
+    async fn start_log(&self, log_backup: &mut LogBackup) -> anyhow::Result<()> {
         let Some(log) = self.log() else {
             return Ok(());
         };
@@ -316,9 +316,11 @@ impl Work<'_> {
             percent => (u64::from(self.filled_rows) * u64::from(percent)).div_ceil(100) as u32,
         };
 
-        let from = format!("--from={}", rows.key(0));
-        let to = format!("--to={}", rows.key(last_row));
-        self.access.run(&["log", "start", &log, &from, &to]).await
+        let start_key = rows.key(0);
+        let end_key = rows.key(last_row);
+        log_backup
+            .start(self.access, &log, &start_key, &end_key)
+            .await
     }
 
     /// Takes a backup, verifies it, and frees its space.

@@ -9,6 +9,7 @@ use runtime::Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::LogBackup;
 use crate::flags::Settings;
 use crate::load::Problems;
 use crate::monitor::{Sample, Summary, Totals};
@@ -30,6 +31,7 @@ pub(crate) struct State {
     /// The steps that have ended, in their order.
     pub(crate) finished: Vec<(Step, Summary)>,
     pub(crate) totals: Totals,
+    pub(crate) log_backup: LogBackup,
     /// Whether the program was ever killed before it had saved its ledger. The run then cannot
     /// tell a row that the cluster has lost from one that a forgotten write has deleted.
     pub(crate) was_killed: bool,
@@ -46,6 +48,7 @@ impl State {
             has_claimed_prefix: false,
             finished: Vec::new(),
             totals: Totals::default(),
+            log_backup: LogBackup::default(),
             was_killed: false,
             problems: Problems::default(),
         }
@@ -104,6 +107,11 @@ impl Directory {
             return Ok(state);
         };
         state.problems = self.read_json(PROBLEMS)?.unwrap_or_default();
+
+        // A wrong destination shows only when the log starts, after the fill.
+        if state.summary(Step::StartLog).is_none() {
+            state.settings.given.log_destination = settings.given.log_destination.clone();
+        }
 
         // Before its claim, the run has written nothing, so the user can correct any flag.
         if state.has_claimed_prefix {
@@ -217,6 +225,30 @@ mod tests {
 
         let other = directory.open_state(&Settings::of(&["--memory", "2GiB"]));
         assert!(other.unwrap_err().to_string().contains("--memory"));
+    }
+
+    #[test]
+    fn log_destination_can_change_until_the_log_has_started() {
+        let home = tempfile::tempdir().unwrap();
+        let directory = Directory::lock(home.path()).unwrap();
+        let open = |destination| {
+            directory.open_state(&Settings::of(&[
+                "--pd=a:1",
+                "--log-destination",
+                destination,
+            ]))
+        };
+
+        let mut state = open("/wrong").unwrap();
+        state.has_claimed_prefix = true;
+        directory.save_state(&state).unwrap();
+
+        let mut state = open("/right").unwrap();
+        state.finished.push((Step::StartLog, Summary::default()));
+        directory.save_state(&state).unwrap();
+
+        assert!(open("/right").is_ok());
+        assert!(open("/wrong").is_err());
     }
 
     #[test]

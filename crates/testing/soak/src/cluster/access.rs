@@ -70,6 +70,11 @@ impl Access {
 
     /// Runs a command that may take long. Dropping the future kills it.
     pub(crate) async fn run(&self, words: &[&str]) -> anyhow::Result<()> {
+        self.run_for_output(words).await.map(drop)
+    }
+
+    /// Runs a command like [`Access::run`], and returns all that it has printed.
+    pub(super) async fn run_for_output(&self, words: &[&str]) -> anyhow::Result<String> {
         fs::write(&self.log, "")?;
 
         let mut process = Process::spawn_command("tikv-ctl", self.command(words)?, &self.log)?;
@@ -81,7 +86,7 @@ impl Access {
             words.join(" "),
             process.log_tail()
         );
-        Ok(())
+        Ok(process.log())
     }
 
     /// Runs a short command, and returns its JSON document.

@@ -2,7 +2,9 @@
 
 mod access;
 mod cgroup;
+mod log_backup;
 mod servers;
 
 pub(crate) use self::access::Access;
+pub(crate) use self::log_backup::LogBackup;
 pub(crate) use self::servers::Servers;

@@ -22,9 +22,26 @@ const CONCURRENT_BLOCKS: usize = 8;
 const BLOCK_TIME_MAX: Duration = Duration::from_secs(180);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// How a store with API V2 rejects a key outside all keyspaces. The client has it only as text.
+const KEY_MODE_MISMATCH: &str = "Key mode mismatched";
+
 /// Every other block is deleted, so that no SST and no region becomes empty as a whole.
 pub(super) fn is_in_deleted_half(row: Row) -> bool {
     (row / BLOCK_ROWS) % 2 == 1
+}
+
+/// Adds advice to an error of the first transaction of a run.
+fn explain_failed_claim(prefix: &str, error: client::Error) -> anyhow::Error {
+    // Of two runs that claim a prefix together, one has a write conflict.
+    let advice = if error.is_retryable() {
+        format!("another run has just claimed the prefix {prefix}: pass another --prefix")
+    } else if error.to_string().contains(KEY_MODE_MISMATCH) {
+        "a cluster with API V2 needs --keyspace, such as DEFAULT".to_owned()
+    } else {
+        format!("failed to claim the prefix {prefix}")
+    };
+
+    anyhow::Error::new(error).context(advice)
 }
 
 impl Workload {
@@ -32,22 +49,23 @@ impl Workload {
     pub(crate) async fn claim_prefix(&self) -> anyhow::Result<()> {
         let prefix = &self.rows.prefix;
         let claim = (self.rows.claim_key().into_bytes(), self.claim_value());
+        let explain = |error| explain_failed_claim(prefix, error);
 
         let mut txn = self.client.begin().await?;
-        let pairs: Vec<_> = txn
-            .scan(Scan::prefix(prefix).limit(2))
-            .try_collect()
-            .await?;
+        let scan = txn.scan(Scan::prefix(prefix).limit(2));
+        let pairs: Vec<_> = scan.try_collect().await.map_err(explain)?;
 
         if let Some((key, _)) = pairs.iter().find(|pair| **pair != claim) {
             let key = key.escape_ascii();
-            bail!("the prefix {prefix} has other data, such as {key}: pass another --prefix");
+            bail!(
+                "the prefix {prefix} has other data, such as {key}, perhaps of another run: pass \
+                 another --prefix"
+            );
         }
 
-        // Of two runs that get here together, one has a write conflict.
         let (key, value) = claim;
         txn.put(key, value).await?;
-        txn.commit().await?;
+        txn.commit().await.map_err(explain)?;
         Ok(())
     }
 
@@ -90,11 +108,16 @@ impl Workload {
         let snapshot = self.client.snapshot().await?;
         let last = Scan::prefix(self.rows.table()).reverse().limit(1);
 
-        if let Some((key, value)) = snapshot.scan(last).try_next().await?
-            && let Some((row, _)) = self.identify(&key, &value)
-            && let Err(description) = self.ledger.lock().extend_to(row)
-        {
-            self.problems.report(Problem::WrongValue, &description);
+        let last_pair = snapshot.scan(last).try_next().await?;
+        let last_identity = last_pair.and_then(|(key, value)| self.identify(&key, &value));
+
+        // A killed run may have inserted rows that the ledger lacks.
+        if let Some((last_row, _)) = last_identity {
+            let extension = self.ledger.lock().extend_to(last_row);
+
+            if let Err(description) = extension {
+                self.problems.report(Problem::WrongValue, &description);
+            }
         }
 
         let row_count = self.ledger.lock().row_count();
@@ -109,9 +132,13 @@ impl Workload {
             let is_busy = block.clone().any(|row| ledger.is_in_flight(row));
             ensure!(!is_busy, "an earlier write has not ended");
 
-            let rows = Vec::from_iter(block.filter(|row| ledger.needs(*row, intent)));
-            let begin = |row| (row, ledger.begin_write(row, intent));
-            Vec::from_iter(rows.into_iter().map(begin))
+            let mut versions = Vec::new();
+            for row in block {
+                if ledger.needs(row, intent) {
+                    versions.push((row, ledger.begin_write(row, intent)));
+                }
+            }
+            versions
         };
 
         if !versions.is_empty() {
@@ -148,5 +175,21 @@ impl Workload {
         let result = blocks.try_collect().await;
         self.pass_percent.store(0, Ordering::Relaxed);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loser_of_two_claims_is_told_of_the_other_run() {
+        let error = explain_failed_claim("soak/", client::Error::LockLost);
+
+        assert!(
+            error
+                .to_string()
+                .starts_with("another run has just claimed")
+        );
     }
 }

@@ -82,6 +82,10 @@ fn conditions(state: &State) -> String {
         "no log backup".to_owned()
     });
 
+    if let Some(comparison) = &state.log_backup.comparison {
+        lines.push(format!("the log check says: {comparison}"));
+    }
+
     Vec::from_iter(lines.iter().map(|line| format!("- {line}"))).join("\n")
 }
 

@@ -95,6 +95,19 @@ async fn prefix_with_other_data_is_refused() {
 }
 
 #[tokio::test]
+async fn api_v2_without_a_keyspace_gets_advice() {
+    let builder =
+        TikvServer::builder().config("storage.api-version = 2\nstorage.enable-ttl = true");
+    let server = builder.start().await.unwrap();
+    let pd = format!("--pd={}", server.pd_address());
+    let home = tempfile::tempdir().unwrap();
+
+    let (exit_code, printed) = run(soak(home.path(), &[&pd]));
+    assert_eq!(exit_code, FAILED);
+    assert!(printed.contains("needs --keyspace"), "{printed}");
+}
+
+#[tokio::test]
 async fn run_goes_on_after_a_kill_and_notices_a_lost_value() {
     let (_server, client, pd) = given_cluster().await;
     let home = tempfile::tempdir().unwrap();
@@ -186,6 +199,12 @@ fn own_servers_pass_every_step_across_an_interrupted_replacement() {
     let state = fs::read(home.path().join("state.json")).unwrap();
     let state: Value = serde_json::from_slice(&state).unwrap();
     assert!(state["totals"]["load-seconds"].as_f64() > Some(30.0));
+
+    let comparison = state["log-backup"]["comparison"].as_str().unwrap();
+    assert!(comparison.contains("up to"), "{comparison}");
+
+    let report = fs::read_to_string(home.path().join("report.md")).unwrap();
+    assert!(report.contains(comparison), "{report}");
 
     let plots = fs::read_to_string(home.path().join("plots.svg")).unwrap();
     assert!(plots.contains("Resident memory") && plots.contains("replacement"));
