@@ -10,23 +10,23 @@ use crate::flags::Settings;
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Step {
     Fill,
-    /// It only finds the rate for the upgrade.
+    /// Measures the peak rate only to set the load during the upgrade.
     FirstPeak,
     Upgrade,
     StartLog,
     Peak,
-    /// With the default settings, GC has run twice by its end.
+    /// With the default settings, GC runs twice before the warm-up ends.
     WarmUp,
     FirstQuiet,
     Backup,
     Overload,
     AfterOverload,
-    /// No server has restarted since the first quiet step, so this one shows memory that creeps.
+    /// Shows memory that creeps, because the plan restarts no server after the first quiet step.
     MiddleQuiet,
     Kills,
     Replacement,
     AfterReplacement,
-    /// It precedes the compaction and the deletion, which would make it look better.
+    /// Comes before the compaction and the deletion, which would improve its figures.
     LastQuiet,
     Compaction,
     Deletion,

@@ -4,10 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 
 const V1_MOUNT: &str = "/sys/fs/cgroup/memory";
 const V2_MOUNT: &str = "/sys/fs/cgroup";
+
+const V1_MEMORY_LIMIT: &str = "memory.limit_in_bytes";
+const V1_MEMORY_AND_SWAP_LIMIT: &str = "memory.memsw.limit_in_bytes";
+const V2_MEMORY_LIMIT: &str = "memory.max";
+const V2_SWAP_LIMIT: &str = "memory.swap.max";
 
 const ADVICE: &str = "failed to enforce the memory limit: run as root, name a delegated cgroup \
     with --cgroup, or pass --memory 0 to do without a limit";
@@ -32,25 +37,27 @@ impl Cgroup {
     }
 
     fn set_limit(&self, bytes: u64) -> anyhow::Result<()> {
-        // Swap would hide what a container without it gets killed for.
-        let versions = [
-            (
-                "memory.limit_in_bytes",
-                "memory.memsw.limit_in_bytes",
-                bytes,
-            ),
-            ("memory.max", "memory.swap.max", 0),
-        ];
-
         let has_file = |name: &str| self.directory.join(name).exists();
-        let (memory_file, swap_file, swap_limit) = versions
-            .into_iter()
-            .find(|(memory_file, ..)| has_file(memory_file))
-            .with_context(|| format!("{} has no memory controller", self.directory.display()))?;
+        let write =
+            |name: &str, limit: u64| fs::write(self.directory.join(name), limit.to_string());
 
-        fs::write(self.directory.join(memory_file), bytes.to_string())?;
-        if has_file(swap_file) {
-            fs::write(self.directory.join(swap_file), swap_limit.to_string())?;
+        // The server gets no swap, which would hide what a container without it gets killed for.
+        // A kernel that does not account for swap lacks the file.
+        if has_file(V1_MEMORY_LIMIT) {
+            write(V1_MEMORY_LIMIT, bytes)?;
+
+            // Cgroup v1 limits the sum, so the same limit leaves nothing for swap.
+            if has_file(V1_MEMORY_AND_SWAP_LIMIT) {
+                write(V1_MEMORY_AND_SWAP_LIMIT, bytes)?;
+            }
+        } else if has_file(V2_MEMORY_LIMIT) {
+            write(V2_MEMORY_LIMIT, bytes)?;
+
+            if has_file(V2_SWAP_LIMIT) {
+                write(V2_SWAP_LIMIT, 0)?;
+            }
+        } else {
+            bail!("{} has no memory controller", self.directory.display());
         }
         Ok(())
     }
@@ -59,6 +66,8 @@ impl Cgroup {
     pub(super) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("/bin/sh");
 
+        // The shell moves itself into the cgroup, and then becomes the program. `sh -c` takes the
+        // first argument after the script as `$0`, and the others as `$@`, so none needs quoting.
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]);
         command
             .arg(self.directory.join("cgroup.procs"))

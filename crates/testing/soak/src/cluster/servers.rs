@@ -24,10 +24,15 @@ use crate::state::{Directory, remove_directory};
 const SERVERS: u16 = 3;
 const PORTS_EACH: u16 = 4;
 
-/// The exit codes of `tikv-ctl status` for a cluster that tolerates the loss of any one server.
-const REDUNDANT: &[i32] = &[0, 3];
-/// Those for a cluster in which all data is available.
-const AVAILABLE: &[i32] = &[0, 3, 4];
+// The exit codes of `tikv-ctl status`.
+const HEALTHY: i32 = 0;
+const DEGRADED: i32 = 3;
+const AT_RISK: i32 = 4;
+
+/// The exit codes for a cluster that tolerates the loss of any one server.
+const REDUNDANT: &[i32] = &[HEALTHY, DEGRADED];
+/// The exit codes for a cluster in which all data is available.
+const AVAILABLE: &[i32] = &[HEALTHY, DEGRADED, AT_RISK];
 
 const STOP_TIME_MAX: Duration = Duration::from_mins(5);
 /// A replacement needs a copy of all data.
@@ -88,9 +93,11 @@ impl Server {
         let error = life.process.as_mut()?.check_running().err()?;
 
         let kills = self.cgroup.as_ref().map_or(0, Cgroup::kills);
-        let home = self.home.display();
+        let has_new_kill = kills > life.reported_kills;
+        life.reported_kills = kills;
 
-        if std::mem::replace(&mut life.reported_kills, kills) < kills {
+        let home = self.home.display();
+        if has_new_kill {
             let description = format!("{home} was killed for lack of memory");
             Some((Problem::OutOfMemory, description))
         } else {

@@ -67,7 +67,11 @@ impl Meter {
 
     pub(super) fn count_write(&mut self, now: Instant) {
         self.count_pause(now);
-        self.last_write = self.last_write.map(|_| now);
+
+        // A write that ends after the load has stopped must not begin a pause.
+        if self.last_write.is_some() {
+            self.last_write = Some(now);
+        }
     }
 
     pub(super) fn count_not_sent(&mut self) {

@@ -25,6 +25,39 @@ const PICKS_MAX: usize = 50;
 /// A prime above the number of rows. Multiplying by it scatters the hot rows over all regions.
 const SCATTER: u64 = 4_294_967_291;
 
+#[derive(Clone, Copy)]
+enum Operation {
+    Get,
+    Scan,
+    WriteOneRow,
+    WriteSeveralRows,
+    Insert,
+}
+
+/// Each operation with its share of the load, in percent.
+const SHARES: [(Operation, u64); 5] = [
+    (Operation::Get, 55),
+    (Operation::Scan, 5),
+    (Operation::WriteOneRow, 34),
+    (Operation::WriteSeveralRows, 5),
+    (Operation::Insert, 1),
+];
+
+impl Operation {
+    /// Maps each number below 100 to an operation, according to the shares.
+    fn at_percentile(percentile: u64) -> Operation {
+        let mut share_end = 0;
+
+        for (operation, share) in SHARES {
+            share_end += share;
+            if percentile < share_end {
+                return operation;
+            }
+        }
+        unreachable!("the shares add up to 100")
+    }
+}
+
 /// The state that all operations of a run share.
 pub(crate) struct Workload {
     pub(crate) client: Client,
@@ -70,12 +103,12 @@ impl Workload {
 
     /// Performs one random operation.
     pub(super) async fn operate(&self) -> client::Result<()> {
-        let versions = match self.rng.below(100) {
-            0..55 => return self.get(self.skewed_row()).await,
-            55..60 => return self.scan(self.skewed_range()).await,
-            60..94 => self.begin_changes(1),
-            94..99 => self.begin_changes(TRANSACTION_ROWS),
-            _ => self.begin_insert(),
+        let versions = match Operation::at_percentile(self.rng.below(100)) {
+            Operation::Get => return self.get(self.skewed_row()).await,
+            Operation::Scan => return self.scan(self.skewed_range()).await,
+            Operation::WriteOneRow => self.begin_changes(1),
+            Operation::WriteSeveralRows => self.begin_changes(TRANSACTION_ROWS),
+            Operation::Insert => self.begin_insert(),
         };
 
         self.write(versions).await?;
