@@ -55,6 +55,8 @@ pub(crate) struct Attempts<'a> {
     deadline: Instant,
     /// The failures since the last progress.
     failures: u32,
+    /// The error of the last of them that was retried.
+    retried_error: Option<Error>,
     in_doubt: Option<&'a InDoubt>,
     pub(crate) resend: Resend,
     /// Where the first attempt goes. Retries go to the leader.
@@ -71,6 +73,7 @@ impl<'a> Attempts<'a> {
             backoff,
             deadline: runtime.clock.now() + timeout,
             failures: 0,
+            retried_error: None,
             in_doubt: None,
             resend: Resend::Always,
             read_from: ReadFrom::Leader,
@@ -117,6 +120,7 @@ impl<'a> Attempts<'a> {
     pub(crate) fn on_progress(&mut self) {
         self.deadline = self.runtime.clock.now() + self.timeout;
         self.failures = 0;
+        self.retried_error = None;
     }
 
     /// Waits before the next attempt, or fails with `error` at the deadline. The first retry is
@@ -140,10 +144,24 @@ impl<'a> Attempts<'a> {
         let pause = least.max(half + jitter);
 
         if pause >= self.time_left() {
-            return Err(error);
+            return Err(self.with_earlier_reason(error));
         }
+
+        self.retried_error = Some(error);
         self.runtime.timer.sleep(pause).await;
         Ok(())
+    }
+
+    /// The deadline can cut the last attempt off, whose error then says nothing about the cause.
+    fn with_earlier_reason(&self, error: Error) -> Error {
+        match (error, &self.retried_error) {
+            (Error::Unavailable(reason), Some(Error::Unavailable(earlier)))
+                if self.time_left().is_zero() && reason != *earlier =>
+            {
+                Error::Unavailable(format!("{reason}; before that, {earlier}"))
+            }
+            (error, _) => error,
+        }
     }
 }
 
@@ -178,5 +196,25 @@ mod tests {
 
         let elapsed = runtime.clock.now().saturating_duration_since(start);
         assert!((timeout - max..timeout).contains(&elapsed));
+    }
+
+    #[test]
+    fn attempt_that_the_deadline_cuts_off_does_not_hide_the_cause() {
+        let stepper = Stepper::new(1);
+        let runtime = stepper.runtime();
+        let timeout = Duration::from_secs(2);
+        let unavailable = |reason: &str| Error::Unavailable(reason.to_owned());
+
+        let mut attempts = Attempts::new(&runtime, timeout, Backoff::FOREGROUND);
+        let first = stepper.block_on(attempts.back_off(unavailable("disk full")));
+        assert_eq!(first, Ok(()));
+
+        stepper.block_on(runtime.timer.sleep(timeout));
+
+        let last = stepper.block_on(attempts.back_off(unavailable("no response")));
+        assert_eq!(
+            last,
+            Err(unavailable("no response; before that, disk full"))
+        );
     }
 }
