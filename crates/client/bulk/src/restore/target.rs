@@ -93,9 +93,18 @@ impl Target<'_> {
         }
 
         let keeps_timestamps = self.may_keep_timestamps(timestamps[0]);
-        let turns = Turns::default();
+        let turns = Turns::new(loads.iter().map(|load| &load.target).collect());
         let phase = Phase::of_loads("restore", self.renew);
-        let work = |load: &Load<'_>, bytes: &AtomicU64| {
+
+        let load_next = |_: &Load<'_>, bytes: &AtomicU64| {
+            let turn = turns.take_next();
+            let load = &loads[turn.index];
+
+            // A replica declines the files of the full backup once it has those of a later one.
+            if keeps_timestamps {
+                turn.wait();
+            }
+
             let download = Download {
                 session: self.session,
                 keys: self.keys,
@@ -105,8 +114,6 @@ impl Target<'_> {
                 ts: timestamps[load.backup_index],
             };
 
-            // A replica declines the files of the full backup once it has those of a later one.
-            let _turn = keeps_timestamps.then(|| turns.wait_for(&load.target));
             match keeps_timestamps && load.is_whole_file_of_full_backup() {
                 true => download.load_unchanged(&loader, &load.target)?,
                 false => download.load_rewritten(&loader, &load.target)?,
@@ -115,7 +122,7 @@ impl Target<'_> {
             bytes.fetch_add(load.bytes(), Ordering::Relaxed);
             Ok(())
         };
-        self.session.run_tasks(phase, &loads, work)?;
+        self.session.run_tasks(phase, &loads, load_next)?;
 
         if !loads.is_empty() {
             loader.until_writable(self.keys);
