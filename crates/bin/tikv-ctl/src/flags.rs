@@ -119,7 +119,7 @@ impl Target {
 /// The formats of arguments and output.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Style {
-    /// Print JSON, one document per command
+    /// Print JSON: the result is the last document, after any that show progress
     #[arg(long, global = true)]
     pub(crate) json: bool,
 

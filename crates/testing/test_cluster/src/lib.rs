@@ -4,6 +4,7 @@
 mod addresses;
 pub mod binaries;
 mod cluster;
+mod ctl_output;
 mod deprecated;
 mod event_stream;
 mod http;
@@ -19,6 +20,7 @@ mod tls;
 
 pub use addresses::Addresses;
 pub use cluster::Cluster;
+pub use ctl_output::last_document;
 pub use event_stream::{Event, EventStream};
 pub use http::{Response, exchange, get, request};
 pub use pd_server::PdServer;

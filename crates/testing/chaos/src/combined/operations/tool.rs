@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use kvproto::kvrpcpb::KvPair;
 use serde_json::Value;
-use test_cluster::{Process, TikvServer, binaries};
+use test_cluster::{Process, TikvServer, binaries, last_document};
 use tokio::task::spawn_blocking;
 
 use super::reads::send_scan;
@@ -72,7 +72,8 @@ pub(super) async fn verify(kind: &str, directory: &Path) -> anyhow::Result<Value
 
     let output = spawn_blocking(move || command.output()).await??;
     ensure!(output.status.success(), "{output:?}");
-    Ok(serde_json::from_slice(&output.stdout)?)
+
+    last_document(&output.stdout).with_context(|| format!("no result: {output:?}"))
 }
 
 /// A cluster of one server that holds what a restore has written. Dropping it kills the server.

@@ -17,7 +17,7 @@ use futures::TryStreamExt as _;
 use grpcio::Channel;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{ServerBuilder, TikvServer, get, request};
+use test_cluster::{ServerBuilder, TikvServer, get, last_document, request};
 
 use crate::bulk::store::files_below;
 use crate::change_feed::{connect, text_of};
@@ -111,8 +111,7 @@ impl Source {
             &self.server.pd_endpoints(),
             &format!("--json log verify {}", self.destination),
         );
-        let log: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
+        let log = last_document(&output.stdout).unwrap_or_else(|| panic!("{}", text(&output)));
 
         let end_of =
             |window: &Value| TimeStamp::new(window["to"].as_str().unwrap().parse().unwrap());

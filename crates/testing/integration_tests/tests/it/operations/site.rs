@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{Process, binaries, free_address, request};
+use test_cluster::{Process, binaries, free_address, last_document, request};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::runtime::Runtime;
@@ -293,8 +293,11 @@ impl Site {
         output
     }
 
+    /// Returns the result of a command, or null if it has none.
     pub(super) fn json(&self, words: &str) -> Value {
-        serde_json::from_str(&self.ctl(&format!("--json {words}")).1).unwrap_or_default()
+        let (_, output) = self.ctl(&format!("--json {words}"));
+
+        last_document(output.as_bytes()).unwrap_or_default()
     }
 
     /// Returns the machines that PD lists as members with this field set, in order.

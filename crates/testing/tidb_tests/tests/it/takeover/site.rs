@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{Process, TikvServer, binaries, free_address, pd_api};
+use test_cluster::{Process, TikvServer, binaries, free_address, last_document, pd_api};
 use tokio::runtime::Runtime;
 
 use crate::replicated::wait_until;
@@ -186,8 +186,9 @@ impl Site {
     /// Returns the result of a dry run.
     pub(super) fn rehearse(&self, direction: Move) -> Value {
         let mut command = self.command(direction);
+        let output = command.args(["--json", "--dry-run"]).output().unwrap();
 
-        last_document(&command.args(["--json", "--dry-run"]).output().unwrap())
+        last_document(&output.stdout).unwrap_or_else(|| panic!("{output:?}"))
     }
 
     /// Moves the cluster, and returns the result. Fails unless the command succeeds.
@@ -196,18 +197,6 @@ impl Site {
         let output = self.command(direction).arg("--json").output().unwrap();
         assert!(output.status.success(), "{direction:?}: {output:?}");
 
-        last_document(&output)
+        last_document(&output.stdout).unwrap_or_else(|| panic!("{output:?}"))
     }
-}
-
-/// Earlier lines show the progress.
-#[track_caller]
-fn last_document(output: &Output) -> Value {
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let last_line = stdout
-        .lines()
-        .last()
-        .unwrap_or_else(|| panic!("{output:?}"));
-
-    serde_json::from_str(last_line).unwrap()
 }
