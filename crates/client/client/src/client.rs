@@ -11,7 +11,6 @@ use crate::attempts::Backoff;
 use crate::background::Background;
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::lock_resolver::LockResolver;
-use crate::region_cache::RegionCache;
 use crate::router::{Cluster, Router};
 use crate::transport::{PlacementDriver, Transport};
 use crate::{Config, Error, RawClient, Result, Snapshot, Transaction, TransactionOptions, grpc};
@@ -40,14 +39,7 @@ pub fn over_transport(
     keyspace_id: Option<u32>,
     config: &Config,
 ) -> Client {
-    let cluster = Arc::new(Cluster {
-        runtime: runtime.clone(),
-        pd,
-        stores,
-        regions: RegionCache::default(),
-        timeout: config.timeout,
-        backoff: Backoff::FOREGROUND,
-    });
+    let cluster = Cluster::new(runtime, pd, stores, config.timeout, Backoff::FOREGROUND);
 
     Client::of(&cluster, keyspace_id, config.lock_ttl)
 }

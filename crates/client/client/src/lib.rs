@@ -18,6 +18,7 @@ mod message;
 mod passed_locks;
 mod raw;
 mod region_cache;
+mod region_lookups;
 mod router;
 mod scan;
 mod snapshot;

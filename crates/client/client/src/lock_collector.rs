@@ -17,7 +17,6 @@ use crate::attempts::Backoff;
 use crate::batches::concurrently;
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::lock_resolver::{LockGroup, LockResolver, Outcome, Status, is_pessimistic, rejected};
-use crate::region_cache::RegionCache;
 use crate::router::{Cluster, Router, Sent};
 use crate::transport::{PlacementDriver, Transport};
 use crate::{Client, Error, Result};
@@ -84,14 +83,7 @@ impl LockCollector {
         stores: Arc<dyn Transport>,
         page_limit: u32,
     ) -> LockCollector {
-        let cluster = Arc::new(Cluster {
-            runtime: runtime.clone(),
-            pd,
-            stores,
-            regions: RegionCache::default(),
-            timeout: CALL_TIMEOUT,
-            backoff: Backoff::BACKGROUND,
-        });
+        let cluster = Cluster::new(runtime, pd, stores, CALL_TIMEOUT, Backoff::BACKGROUND);
         let router = Arc::new(Router::new(cluster, Keyspace::new(KeyMode::Txn, None)));
 
         LockCollector {

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, select};
 use kvproto::errorpb;
 use kvproto::metapb::Peer;
@@ -18,12 +19,17 @@ use crate::attempts::{Attempts, Backoff, Resend};
 use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};
+use crate::region_lookups::RegionLookups;
 use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
 use crate::{Error, ReadFrom, Result};
 
-/// A store that hangs ends no call. While a response is overdue, the router asks PD at this
-/// interval whether another store has taken over.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A store that hangs ends no call. Once a response is overdue by this time, the router asks PD
+/// whether another store has taken over.
+const OVERDUE_AFTER: Duration = Duration::from_millis(500);
+
+/// The router repeats that question at each multiple of this time on its clock. So all overdue
+/// requests of a region ask together, and share one lookup.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// While a region has no reachable leader, the router tries its peers in turn, which works without
 /// PD. After this many failures it asks PD, because the region may have other peers by now.
@@ -35,8 +41,29 @@ pub(crate) struct Cluster {
     pub(crate) pd: Arc<dyn PlacementDriver>,
     pub(crate) stores: Arc<dyn Transport>,
     pub(crate) regions: RegionCache,
+    pub(crate) lookups: RegionLookups,
     pub(crate) timeout: Duration,
     pub(crate) backoff: Backoff,
+}
+
+impl Cluster {
+    pub(crate) fn new(
+        runtime: &Runtime,
+        pd: Arc<dyn PlacementDriver>,
+        stores: Arc<dyn Transport>,
+        timeout: Duration,
+        backoff: Backoff,
+    ) -> Arc<Cluster> {
+        Arc::new(Cluster {
+            runtime: runtime.clone(),
+            lookups: RegionLookups::new(runtime, pd.clone(), timeout),
+            pd,
+            stores,
+            regions: RegionCache::default(),
+            timeout,
+            backoff,
+        })
+    }
 }
 
 /// The result of one attempt.
@@ -134,9 +161,9 @@ impl Router {
                 return Ok(route);
             }
 
-            let request = || self.cluster.pd.region(key.clone());
+            let request = || self.cluster.lookups.region(key.clone()).boxed();
             let found = self.ask_pd(attempts, request).await?;
-            match self.learn(found) {
+            match self.learn(Arc::unwrap_or_clone(found)) {
                 Some(route) if route.contains(&key) => return Ok(route),
                 _ => attempts.back_off(no_region()).await?,
             }
@@ -172,8 +199,8 @@ impl Router {
                 return Ok(route);
             }
 
-            let request = || self.cluster.pd.region(boundary.to_vec());
-            let mut found = self.ask_pd(attempts, request).await?;
+            let request = || self.cluster.lookups.region(boundary.to_vec()).boxed();
+            let mut found = Arc::unwrap_or_clone(self.ask_pd(attempts, request).await?);
             if found.region.get_start_key() == boundary {
                 let request = || self.cluster.pd.previous_region(boundary.to_vec());
                 found = self.ask_pd(attempts, request).await?;
@@ -329,16 +356,18 @@ impl Router {
     async fn until_given_up(&self, route: &Route, store_id: u64, attempts: &Attempts<'_>) {
         let timer = &self.runtime().timer;
 
+        timer.sleep(attempts.time_left().min(OVERDUE_AFTER)).await;
+
         loop {
-            let interval = attempts.time_left().min(LEADER_CHECK_INTERVAL);
-            timer.sleep(interval).await;
+            let pause = self.time_to_leader_check();
+            timer.sleep(attempts.time_left().min(pause)).await;
 
             let time_left = attempts.time_left();
             if time_left.is_zero() {
                 return;
             }
 
-            let lookup = self.cluster.pd.region(route.start().to_vec());
+            let lookup = self.cluster.lookups.region(route.start().to_vec()).boxed();
             let Ok(Ok(found)) = timer.timeout(time_left, lookup).await else {
                 continue;
             };
@@ -352,10 +381,17 @@ impl Router {
 
             let leader = found.leader.as_ref();
             if leader.is_some_and(|leader| leader.get_store_id() != store_id) {
-                self.learn(found);
+                self.learn(Arc::unwrap_or_clone(found));
                 return;
             }
         }
+    }
+
+    fn time_to_leader_check(&self) -> Duration {
+        let interval_nanos = LEADER_CHECK_INTERVAL.as_nanos() as u64;
+        let since_last_check = self.runtime().clock.now().as_nanos() % interval_nanos;
+
+        Duration::from_nanos(interval_nanos - since_last_check)
     }
 
     fn try_another_peer(&self, route: &Arc<Route>, peer: &Peer, attempts: &Attempts<'_>) {

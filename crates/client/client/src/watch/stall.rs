@@ -37,8 +37,10 @@ pub(super) async fn check_leader(client: &Client, suspect: &Suspect) -> Finding 
     let route = &suspect.route;
     let store_id = route.leader.get_store_id();
 
-    let lookup = client.router().cluster().pd.region(route.start().to_vec());
-    match lookup.await.ok().and_then(|found| found.leader) {
+    let lookups = &client.router().cluster().lookups;
+    let found = lookups.region(route.start().to_vec()).await.ok();
+
+    match found.as_ref().and_then(|found| found.leader.as_ref()) {
         Some(leader) if leader.get_store_id() != store_id => Finding::LeaderLeft { store_id },
         _ => Finding::Nothing,
     }

@@ -9,4 +9,5 @@ mod locks;
 mod model;
 mod raw;
 mod read_set;
+mod region_lookups;
 mod world;

@@ -92,6 +92,7 @@ impl World {
             engine: engine.clone(),
             last_ts: AtomicU64::new(0),
             safe_point: AtomicU64::new(0),
+            region_lookups: AtomicU64::new(0),
         });
 
         let deleting = storage.clone();
@@ -197,6 +198,7 @@ pub(crate) struct Pd {
     engine: RegionEngine,
     last_ts: AtomicU64,
     pub(crate) safe_point: AtomicU64,
+    pub(crate) region_lookups: AtomicU64,
 }
 
 impl Pd {
@@ -228,7 +230,14 @@ impl PlacementDriver for Pd {
     }
 
     fn region(&self, key: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
-        ready(Ok(self.region_near(&key, 0))).boxed()
+        self.region_lookups.fetch_add(1, Ordering::Relaxed);
+
+        let found = self.region_near(&key, 0);
+        self.runtime
+            .timer
+            .sleep(LATENCY)
+            .map(|()| Ok(found))
+            .boxed()
     }
 
     fn previous_region(&self, key: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
