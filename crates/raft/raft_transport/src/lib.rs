@@ -8,6 +8,7 @@ mod link;
 pub mod metrics;
 mod receiver;
 mod service;
+mod socket_poller;
 mod store_liveness;
 
 pub use client::{

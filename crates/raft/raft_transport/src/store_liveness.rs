@@ -31,6 +31,7 @@ use security::internal::{Dial, Gate, Recipient};
 use crate::client::{Links, NoAddress, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};
 use crate::receiver::{RecipientCheck, unless_revoked};
+use crate::socket_poller::SocketPoller;
 
 /// The reconnect backoff, which bounds the time to notice that a store is back.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
@@ -148,6 +149,7 @@ pub(crate) struct LivenessClient {
     links: Arc<Links>,
     raft: RaftClient,
     stores: Arc<Mutex<HashMap<u64, Connection>>>,
+    poller: Arc<SocketPoller>,
 }
 
 impl LivenessClient {
@@ -156,6 +158,7 @@ impl LivenessClient {
             links,
             raft,
             stores: Arc::default(),
+            poller: Arc::default(),
         }
     }
 
@@ -209,6 +212,15 @@ impl LivenessClient {
             (connection.channel.clone(), connection.idle.take())
         });
         let (channel, idle) = taken.ok_or(HeartbeatError::Lost)?;
+
+        // The response to the last heartbeat is missing. It may lie unread in its socket, and then
+        // so do the heartbeats of the other stores.
+        if idle.is_none()
+            && let Some(env) = self.links.env.upgrade()
+        {
+            let now = self.links.runtime.clock.now();
+            self.poller.poll_if_due(&env, now);
+        }
 
         let calling = call(&self.links, (store_id, channel), idle, heartbeat);
         let outcome = self

@@ -93,6 +93,10 @@ fn client(fixture: &Fixture, reports: Arc<dyn RaftReports>) -> (RaftClient, Shut
     client_of(CLUSTER, fixture, reports)
 }
 
+pub(crate) fn client_without_reports(fixture: &Fixture) -> (RaftClient, ShutdownTrigger) {
+    client(fixture, Arc::new(Recorder(mpsc::unbounded().0)))
+}
+
 fn client_of(
     cluster_id: u64,
     fixture: &Fixture,
@@ -227,7 +231,7 @@ fn unary_heartbeat_server_misses_no_heartbeat() {
     });
     let fixture =
         Fixture::serve(|service, _, server| (service, server.register_service(echo.build())));
-    let (client, _trigger) = client(&fixture, Arc::new(Recorder(mpsc::unbounded().0)));
+    let (client, _trigger) = client_without_reports(&fixture);
     let transport = client.liveness_transport();
     for number in 1..=20 {
         let heartbeat = Heartbeat {

@@ -1,6 +1,7 @@
 //! Tests of the transport over real gRPC, without regions.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod busy_thread;
 mod fixture;
 mod links;
 mod loopback;
