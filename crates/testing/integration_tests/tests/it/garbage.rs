@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use kvproto::kvrpcpb::{APIVersion, GetRequest, MvccGetByKeyRequest, PrewriteRequest};
-use kvproto::pdpb::{AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader};
+use kvproto::pdpb::{
+    AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader,
+    UpdateServiceGCSafePointRequest,
+};
 use test_cluster::{TikvServer, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
@@ -68,6 +71,22 @@ async fn read_error(wire: &Wire, key: &str, version: u64) -> String {
     response.get_error().get_abort().to_owned()
 }
 
+/// Keeps the safe point at or below `ts` for `ttl`. A `ttl` of zero lets it advance again.
+async fn hold_safe_point(server: &TikvServer, wire: &Wire, ts: u64, ttl: Duration) {
+    let cluster_id = wire.ctx().get_cluster_id();
+
+    let mut request = UpdateServiceGCSafePointRequest::default();
+    request.mut_header().set_cluster_id(cluster_id);
+    request.set_service_id("writer".into());
+    request.set_safe_point(ts);
+    request.set_TTL(ttl.as_secs() as i64);
+
+    let pd = pd_client(server);
+    let call = pd.update_service_gc_safe_point_async(&request).unwrap();
+    let response = call.await.unwrap();
+    assert!(!response.get_header().has_error(), "{response:?}");
+}
+
 #[tokio::test]
 async fn gc_removes_old_versions_without_any_client() {
     let mut server = TikvServer::builder()
@@ -78,6 +97,11 @@ async fn gc_removes_old_versions_without_any_client() {
         .unwrap();
     let client = clients::transactional(&server).await;
     let wire = Wire::connect(&server).await;
+
+    // On a busy machine, the writes take longer than the life time of their versions.
+    let start_ts = timestamp(&client).await;
+    hold_safe_point(&server, &wire, start_ts, time_limit(TIMEOUT)).await;
+
     let names: Vec<String> = (0..KEYS).map(|key| format!("key-{key:03}")).collect();
     let mut first = 0;
     for version in 0..VERSIONS {
@@ -98,6 +122,7 @@ async fn gc_removes_old_versions_without_any_client() {
     assert_eq!(read_error(&wire, "key-000", first).await, "");
     assert_eq!(stored(&wire, "key-000").await, (VERSIONS, VERSIONS));
 
+    hold_safe_point(&server, &wire, start_ts, Duration::ZERO).await;
     for name in &names {
         until_gone(&wire, name, (1, 1)).await;
     }
