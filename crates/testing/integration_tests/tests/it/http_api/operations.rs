@@ -1,10 +1,16 @@
 //! The operations of a transaction on counters and ranges, and lists without values.
 
+use std::time::Duration;
+
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use test_cluster::Response;
+use tokio::time::Instant;
 
 use super::{Api, assert_fails, start, success};
+
+/// The server retries conflicts for 10 s, less the backoff that would end after that time.
+const CONFLICT_RETRY_MIN: Duration = Duration::from_secs(9);
 
 impl Api {
     async fn try_operations(self, operations: Value) -> Response {
@@ -15,6 +21,22 @@ impl Api {
     /// Returns the results.
     async fn run_operations(self, operations: Value) -> Value {
         success(&self.try_operations(operations).await)["results"].take()
+    }
+
+    /// Returns the results of operations that compete for their keys.
+    ///
+    /// On a slow machine, they can lose to the others until the server gives up. They have no
+    /// effect then, and the documented response is to send them again.
+    async fn run_contended(self, operations: Value) -> Value {
+        loop {
+            let sent_at = Instant::now();
+            let response = self.try_operations(operations.clone()).await;
+
+            if response.status != 409 {
+                return success(&response)["results"].take();
+            }
+            assert!(sent_at.elapsed() > CONFLICT_RETRY_MIN, "{}", response.body);
+        }
     }
 
     async fn count(self, parameters: &str) -> u64 {
@@ -45,7 +67,7 @@ async fn concurrent_adds_each_get_a_sum_of_their_own() {
     let (mut server, api) = start("").await;
 
     let add = async |_| {
-        let results = api.run_operations(json!([{ "add": { "key": "n", "delta": 2 } }]));
+        let results = api.run_contended(json!([{ "add": { "key": "n", "delta": 2 } }]));
         results.await[0]["value"]
             .as_str()
             .unwrap()
@@ -162,7 +184,7 @@ async fn consumers_of_a_queue_take_each_item_once() {
         let mut taken = Vec::new();
         loop {
             let pop = json!([{ "get_range": head }, { "delete_range": head }]);
-            match keys_of(&api.run_operations(pop).await[0])[..] {
+            match keys_of(&api.run_contended(pop).await[0])[..] {
                 [key] => taken.push(key.to_owned()),
                 _ => return taken,
             }
