@@ -90,5 +90,7 @@ fn watches_rebuild_their_ranges_under_faults() {
         "watch reset",
         "watch resumed",
     ];
-    check(Scenario::Watch, 1..=8, &events);
+
+    // Only about one seed in ten has a congested subscription.
+    check(Scenario::Watch, 11..=18, &events);
 }
