@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::Problem;
 use super::sections::{duration_within, within};
 
+/// The default quota is this fraction of the memory limit, within the bounds below.
+const QUOTA_DIVISOR: u64 = 8;
+/// With less, a consumer's quarter would not hold the largest write with its old values.
+const DEFAULT_QUOTA_MIN: ReadableSize = ReadableSize::mb(128);
+const DEFAULT_QUOTA_MAX: ReadableSize = ReadableSize::mb(512);
+
 /// `[cdc]`: the change feed, which TiCDC and watches read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -18,6 +24,7 @@ pub struct CdcConfig {
     pub min_ts_interval: ReadableDuration,
     /// Memory for the unsent changes and the tracked locks of all feeds and of log backup. One
     /// consumer may use a quarter. Beyond that it loses its subscriptions, and has to scan again.
+    /// 0 means 1/8 of `memory-usage-limit`, from 128 to 512 MiB.
     pub sink_memory_quota: ReadableSize,
 }
 
@@ -25,12 +32,23 @@ impl Default for CdcConfig {
     fn default() -> Self {
         CdcConfig {
             min_ts_interval: ReadableDuration(Duration::from_millis(100)),
-            sink_memory_quota: ReadableSize::mb(512),
+            sink_memory_quota: ReadableSize(0),
         }
     }
 }
 
 impl CdcConfig {
+    /// Returns the settings with the quota filled in, if that is derived from the memory limit.
+    pub(crate) fn effective(&self, memory_limit: u64) -> CdcConfig {
+        let mut config = self.clone();
+
+        if config.sink_memory_quota.0 == 0 {
+            let share = ReadableSize(memory_limit / QUOTA_DIVISOR);
+            config.sink_memory_quota = share.clamp(DEFAULT_QUOTA_MIN, DEFAULT_QUOTA_MAX);
+        }
+        config
+    }
+
     pub(crate) fn validate(&self, problems: &mut Vec<Problem>) {
         duration_within(
             problems,
@@ -39,13 +57,16 @@ impl CdcConfig {
             Duration::from_millis(10),
             Duration::from_secs(60),
         );
-        within(
-            problems,
-            "cdc.sink-memory-quota",
-            &self.sink_memory_quota,
-            &ReadableSize::mb(1),
-            &ReadableSize::mb(1 << 20),
-        );
+
+        if self.sink_memory_quota.0 != 0 {
+            within(
+                problems,
+                "cdc.sink-memory-quota",
+                &self.sink_memory_quota,
+                &ReadableSize::mb(1),
+                &ReadableSize::mb(1 << 20),
+            );
+        }
     }
 }
 

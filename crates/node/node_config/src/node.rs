@@ -84,9 +84,12 @@ impl NodeConfig {
 
     /// Returns the configuration with derived values filled in, as [`Config::effective`] does.
     pub fn effective(&self) -> NodeConfig {
+        let mut extra = self.extra.clone();
+        extra.cdc = self.effective_cdc();
+
         NodeConfig {
             base: self.base.effective(),
-            extra: self.extra.clone(),
+            extra,
         }
     }
 

@@ -28,6 +28,11 @@ impl NodeConfig {
         &self.extra.cdc
     }
 
+    /// Returns `[cdc]` with its derived values filled in.
+    pub fn effective_cdc(&self) -> CdcConfig {
+        self.extra.cdc.effective(self.memory_plan().limit)
+    }
+
     /// Returns `[log-backup]`.
     pub fn log_backup(&self) -> &LogBackupConfig {
         &self.extra.log_backup

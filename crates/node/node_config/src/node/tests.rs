@@ -1,6 +1,7 @@
 //! Files with keys of both `Config` and `ExtraConfig`.
 
 use online_config::ReadableSize;
+use test_case::test_case;
 
 use super::*;
 
@@ -164,4 +165,15 @@ fn near_miss_of_a_security_key_is_an_error(text: &str, meant: &str) {
     let error = NodeConfig::from_toml(text).unwrap_err().to_string();
 
     assert!(error.contains(&format!("did you mean {meant}?")), "{error}");
+}
+
+#[test_case("memory-usage-limit = '256MiB'" => 128; "floor")]
+#[test_case("memory-usage-limit = '2GiB'" => 256; "share of the limit")]
+#[test_case("memory-usage-limit = '64GiB'" => 512; "ceiling")]
+#[test_case("memory-usage-limit = '1GiB'\ncdc.sink-memory-quota = '600MiB'" => 600; "explicit")]
+fn quota_of_change_feeds_in_mib(text: &str) -> u64 {
+    let config = NodeConfig::from_toml(text).unwrap().config;
+    assert!(config.validate().is_empty());
+
+    config.effective().cdc().sink_memory_quota.0 >> 20
 }

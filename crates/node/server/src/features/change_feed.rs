@@ -43,11 +43,11 @@ pub(super) fn start<N: NodeEngine>(
         }),
         runtime: node.runtime.clone(),
     };
-    let hub = Hub::new(parts, limits(store.config.cdc()));
+    let hub = Hub::new(parts, limits(&store.config.effective_cdc()));
 
     let changed = hub.clone();
     node.controller.subscribe_prefix("cdc.", move |config| {
-        changed.set_limits(limits(config.cdc()));
+        changed.set_limits(limits(&config.effective_cdc()));
     });
 
     let reported = hub.clone();
