@@ -355,7 +355,16 @@ fn corrupt_blob_is_recorded_until_the_ssts_that_point_to_it_are_deleted() {
 
         delete_corrupt_files(&engine);
         assert_has_rows(&engine, 0..5);
-        assert!(files(&path, ".corrupt").is_empty());
+
+        // A listing keeps the marker of a blob file while a compaction is replacing an SST, which
+        // might have pointed into it. The deletion has started such compactions.
+        let clock = Clock::system();
+        let deadline = clock.now() + TIMEOUT;
+
+        while !files(&path, ".corrupt").is_empty() {
+            assert!(engine.corrupt_files().is_empty());
+            assert!(clock.now() < deadline, "the marker is left");
+        }
     }
 }
 
