@@ -4,6 +4,7 @@
 #![doc = include_str!("../README.md")]
 
 mod collector;
+mod compaction;
 mod config;
 mod decision;
 mod deprecated;

@@ -99,6 +99,17 @@ impl TrackedRange {
         })
     }
 
+    /// Returns the smallest size of the range since its scan.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.smallest.all_bytes
+    }
+
+    /// Counts growth from the current size on. A compaction has shrunk the range.
+    pub(crate) fn measure_again<E: KvEngine>(&mut self, engine: &E) -> engine_traits::Result<()> {
+        self.smallest = Size::of(engine, self.data, &self.range)?;
+        Ok(())
+    }
+
     /// Returns whether the range probably has much garbage at these safe points.
     pub(crate) fn needs_scan<E: KvEngine>(
         &mut self,

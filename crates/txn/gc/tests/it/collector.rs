@@ -7,7 +7,7 @@ use std::time::Duration;
 use api_version::{ApiV2, KvFormat, RawValue};
 use concurrency_manager::SafePoint;
 use engine_mem::MemEngine;
-use engine_traits::{Cf, KvEngine, Peekable, WriteBatch, WriteOptions};
+use engine_traits::{Cf, CompactionFilter, KvEngine, Peekable, Verdict, WriteBatch, WriteOptions};
 use futures::FutureExt as _;
 use gc::{Collector, Config, Data, Settings};
 use online_config::{ReadableDuration, ReadableSize};
@@ -84,6 +84,22 @@ impl Scene {
     fn pass_time(&self, time: Duration) {
         self.stepper.advance(time);
         self.stepper.run_until_stalled();
+    }
+
+    /// Returns the number of compactions of values from now on.
+    fn count_compactions(&self) -> Arc<AtomicU64> {
+        let compactions = Arc::new(AtomicU64::new(0));
+
+        let counted = Arc::clone(&compactions);
+        let counter = move || -> CompactionFilter {
+            counted.fetch_add(1, Ordering::SeqCst);
+            Box::new(|_, _| Verdict::Keep)
+        };
+        self.engine
+            .filter_compactions(Cf::Default, Arc::new(counter))
+            .unwrap();
+
+        compactions
     }
 
     fn commits(&self, key: &[u8]) -> Vec<u64> {
@@ -267,11 +283,34 @@ fn mass_deletion_is_collected_during_the_cooldown() {
         put(&scene.engine, &deletion);
     }
 
+    let compactions = scene.count_compactions();
+
     scene.give(30);
     assert_eq!(scene.commits(&[2]), [40, 10]);
+    assert_eq!(compactions.load(Ordering::SeqCst), 0);
 
     scene.give(40);
     assert_eq!(records(&scene.engine).len(), usize::from(KEYS / 2));
+    assert_eq!(compactions.load(Ordering::SeqCst), 1);
+}
+
+/// The raw values are scanned last, so no later range starts their compaction.
+#[test]
+fn last_range_of_a_full_pass_is_compacted() {
+    let scene = Scene::new(&Config::default());
+    let compactions = scene.count_compactions();
+
+    let value = ApiV2::encode_raw_value(RawValue::new(&b"v"[..]));
+    let mut batch = scene.engine.write_batch();
+    for ts in [10, 20] {
+        let key = ApiV2::encode_raw_key(b"rkey", Some(TimeStamp::new(ts)));
+        batch.put(Cf::Default, &keys::data_key(key.as_encoded()), &value);
+    }
+    scene.engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+    scene.give(30);
+
+    assert_eq!(compactions.load(Ordering::SeqCst), 1);
 }
 
 #[test]

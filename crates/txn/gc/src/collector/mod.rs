@@ -13,13 +13,13 @@
 //!    write rate is not scanned continuously; its garbage takes little space in the meantime.
 //!    During the cooldown a higher safe point starts a pass over only the ranges that probably
 //!    have much garbage (`tracked_range`).
-//! 4. Ranges from which a pass removed much are compacted one by one, to free their space.
+//! 4. Ranges from which a pass removed much are compacted to free their space, adjacent ones
+//!    together (`compaction`).
 //!
 //! Everything runs on one dedicated thread, which may block. A keyspace may have its own safe
 //! point; only that one then applies to its keys, for GC as for readers. A pass must never use a
 //! safe point that has not been published to readers.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -30,9 +30,10 @@ use futures::future::{Either, select};
 use runtime::{Instant, Runtime, Shutdown};
 use txn_types::TimeStamp;
 
+use crate::compaction::{BATCH_BYTES, CompactionBatch};
 use crate::pass::{Data, Pass, ScannedRange, Totals};
 use crate::progress::{NextDue, Progress};
-use crate::tracked_range::{TrackedRange, cfs_to_compact};
+use crate::tracked_range::TrackedRange;
 use crate::{Config, metrics};
 
 /// The pause after a step, as a multiple of the step's duration.
@@ -161,6 +162,10 @@ pub struct Collector<E> {
     last_pass: Option<LastPass>,
     /// The ranges of the latest scans.
     ranges: Vec<TrackedRange>,
+    /// The ranges that were thinned out and are not compacted yet.
+    batch: Option<CompactionBatch>,
+    /// The size at which the batch is compacted.
+    batch_bytes: u64,
     /// How long the current full pass has waited for compactions.
     compaction_time: Duration,
 }
@@ -185,6 +190,8 @@ impl<E: KvEngine> Collector<E> {
             collected: SafePoints::default(),
             last_pass: None,
             ranges: Vec::new(),
+            batch: None,
+            batch_bytes: BATCH_BYTES,
             compaction_time: Duration::ZERO,
         };
         if let Some(progress) = Progress::read(&collector.engine) {
@@ -340,6 +347,8 @@ impl<E: KvEngine> Collector<E> {
             all.removed += totals.removed;
             all.unreadable += totals.unreadable;
         }
+        self.compact_batch()?;
+
         if all.unreadable > 0 {
             tracing::error!(
                 entries = all.unreadable,
@@ -396,6 +405,8 @@ impl<E: KvEngine> Collector<E> {
                 return Ok(());
             }
         }
+        self.compact_batch()?;
+
         let Totals {
             versions, removed, ..
         } = all;
@@ -445,17 +456,8 @@ impl<E: KvEngine> Collector<E> {
             let took = clock.now().saturating_duration_since(begun);
             metrics::step(&before, &pass.totals());
             before = pass.totals();
-            if let Some(ScannedRange {
-                range,
-                is_thinned_out,
-            }) = step.walked
-            {
-                if is_thinned_out {
-                    self.compact(data, &range)?;
-                }
-
-                let tracked = TrackedRange::new(&self.engine, data, range, pass.rescan_at())?;
-                self.ranges.push(tracked);
+            if let Some(scanned) = step.walked {
+                self.track(data, scanned, pass.rescan_at())?;
             }
             if step.is_done {
                 return Ok(!stop.is_triggered());
@@ -467,16 +469,54 @@ impl<E: KvEngine> Collector<E> {
         }
     }
 
-    fn compact(&mut self, data: Data, range: &Range<Vec<u8>>) -> engine_traits::Result<()> {
-        let clock = &self.runtime.clock;
-        let begun = clock.now();
+    /// Tracks a range that a pass has scanned. If it is thinned out, it joins the batch, which is
+    /// compacted as soon as it cannot grow.
+    fn track(
+        &mut self,
+        data: Data,
+        scanned: ScannedRange,
+        rescan_at: Option<TimeStamp>,
+    ) -> engine_traits::Result<()> {
+        let tracked = TrackedRange::new(&self.engine, data, scanned.range, rescan_at)?;
 
-        for cf in cfs_to_compact(&self.engine, data, range)? {
-            self.engine
-                .compact_range(*cf, Some(&range.start), Some(&range.end))?;
+        if !scanned.is_thinned_out {
+            self.ranges.push(tracked);
+            return self.compact_batch();
         }
 
+        let leaves_gap = |batch: &CompactionBatch| !batch.is_followed_by(&tracked);
+        if self.batch.as_ref().is_some_and(leaves_gap) {
+            self.compact_batch()?;
+        }
+
+        let batch = self
+            .batch
+            .get_or_insert_with(|| CompactionBatch::starting_at(&tracked));
+        batch.push(&tracked);
+        self.ranges.push(tracked);
+
+        if batch.bytes() >= self.batch_bytes {
+            self.compact_batch()?;
+        }
+        Ok(())
+    }
+
+    /// Compacts the ranges that wait for it, if there are any.
+    fn compact_batch(&mut self) -> engine_traits::Result<()> {
+        let Some(batch) = self.batch.take() else {
+            return Ok(());
+        };
+
+        let clock = &self.runtime.clock;
+        let begun = clock.now();
+        batch.compact(&self.engine)?;
         self.compaction_time += clock.now().saturating_duration_since(begun);
+
+        for tracked in &mut self.ranges {
+            if batch.contains(tracked) {
+                tracked.measure_again(&self.engine)?;
+            }
+        }
         Ok(())
     }
 
@@ -492,99 +532,4 @@ fn gauge(value: u64) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use engine_mem::MemEngine;
-    use engine_traits::{Cf, WriteBatch, WriteOptions};
-    use futures::FutureExt as _;
-    use runtime::{Stepper, shutdown_pair};
-    use txn_types::{Key, Write, WriteType};
-
-    use super::*;
-
-    fn put<E: KvEngine>(engine: &E, commit: u64) {
-        let ts = TimeStamp::new(commit);
-        let write = Write::new(WriteType::Put, ts.prev(), Some(b"v".to_vec()));
-        let key = Key::from_raw(b"k").append_ts(ts);
-        let mut batch = engine.write_batch();
-        let key = keys::data_key(key.as_encoded());
-        batch.put(Cf::Write, &key, &write.to_bytes());
-        engine.write(batch, &WriteOptions::SYNCED).unwrap();
-    }
-
-    #[test]
-    fn idle_store_is_not_scanned() {
-        let stepper = Stepper::new(1);
-        let engine = MemEngine::new();
-        let settings = Settings::new(&Config::default());
-        let (safe_point, runtime) = (SafePoint::default(), stepper.runtime());
-        let data = [Data::Transactions];
-        let mut collector =
-            Collector::new(engine.clone(), safe_point, settings, (1, &data), &runtime);
-        let (_trigger, stop) = shutdown_pair();
-        let collect = |collector: &mut Collector<MemEngine>| {
-            collector.collect(&stop).now_or_never().unwrap().unwrap();
-        };
-        for commit in [10, 20, 100] {
-            put(&engine, commit);
-        }
-        assert_eq!(collector.due(), Due::Nothing, "no safe point is known");
-        collector.update_safe_point(&TimeStamp::new(50).into());
-        assert_eq!(collector.due(), Due::Everything, "the first one");
-        collect(&mut collector);
-        assert_eq!(collector.due(), Due::Nothing, "it has not grown");
-        for idle in [51, 99] {
-            collector.update_safe_point(&TimeStamp::new(idle).into());
-            assert_eq!(collector.due(), Due::Nothing, "at {idle}");
-        }
-        collector.update_safe_point(&TimeStamp::new(100).into());
-        assert_eq!(collector.due(), Due::Everything, "20 is garbage now");
-        collect(&mut collector);
-        collector.update_safe_point(&TimeStamp::new(150).into());
-        assert_eq!(collector.due(), Due::Nothing);
-        put(&engine, 200);
-        assert_eq!(collector.due(), Due::Everything, "there was a write");
-    }
-    #[test]
-    fn completed_pass_is_not_repeated_after_a_restart() {
-        let stepper = Stepper::new(1);
-        let runtime = stepper.runtime();
-        let directory = tempfile::tempdir().unwrap();
-        let (_trigger, stop) = shutdown_pair();
-        // Starts a collector, gives it each safe point, runs the pass that is due, and returns what
-        // was due.
-        let run = |safe_points: &[u64], write: Option<u64>| {
-            let config = engine_rocks::Config::default();
-            let engine = engine_rocks::RocksEngine::open(directory.path(), &config).unwrap();
-            let settings = Settings::new(&Config::default());
-            let data = [Data::Transactions];
-            let safe_point = SafePoint::default();
-            let mut collector =
-                Collector::new(engine.clone(), safe_point, settings, (1, &data), &runtime);
-            let update_safe_point = |ts: &u64| {
-                collector.update_safe_point(&TimeStamp::new(*ts).into());
-                let due = collector.due();
-                if due == Due::Everything {
-                    collector.collect(&stop).now_or_never().unwrap().unwrap();
-                }
-                due
-            };
-            let due: Vec<_> = safe_points.iter().map(update_safe_point).collect();
-            if let Some(commit) = write {
-                put(&engine, commit);
-            }
-            (due, collector.safe_point.get().into_inner())
-        };
-        let (nothing, everything) = (Due::Nothing, Due::Everything);
-        assert_eq!(run(&[], Some(10)), (vec![], 0));
-        assert_eq!(run(&[], Some(100)), (vec![], 0));
-        assert_eq!(run(&[50], None), (vec![everything], 50));
-        // There was no write, and the version at 10 is needed up to 100.
-        assert_eq!(run(&[50, 99], None), (vec![nothing, nothing], 99));
-        assert_eq!(run(&[99, 100], None), (vec![nothing, everything], 100));
-        assert_eq!(run(&[100, 101], Some(200)), (vec![nothing, nothing], 101));
-        // There was a write since, which matters as soon as the safe point advances.
-        assert_eq!(run(&[100, 101], None), (vec![nothing, everything], 101));
-        // Readers get at least the collected safe point, whatever the source returns.
-        assert_eq!(run(&[50], None), (vec![nothing], 101));
-    }
-}
+mod tests;
