@@ -86,7 +86,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "DURATION")]
     gc_life_time: Option<ReadableDuration>,
 
-    /// Interval at which PD advances the GC safe point [default: 10m]
+    /// Interval at which PD advances the GC safe point [default: 5m]
     #[arg(long, value_name = "DURATION")]
     gc_run_interval: Option<ReadableDuration>,
 
@@ -290,7 +290,7 @@ impl Settings {
             gc_run_interval: flags
                 .gc_run_interval
                 .or(file.gc_run_interval)
-                .unwrap_or(ReadableDuration::minutes(10)),
+                .unwrap_or(ReadableDuration::minutes(5)),
             gc_reclaim: flags.gc_reclaim || file.gc_reclaim,
             separate_keyspaces: flags
                 .separate_keyspaces

@@ -83,7 +83,7 @@ impl Default for EmbeddedPdConfig {
             advertise_peer_addr: String::new(),
             max_members: pd_group::MEMBERS,
             gc_life_time: ReadableDuration::minutes(10),
-            gc_run_interval: ReadableDuration::minutes(10),
+            gc_run_interval: ReadableDuration::minutes(5),
             gc_reclaim: false,
             separate_keyspaces: true,
             etcd: EmbeddedEtcdConfig::default(),

@@ -49,7 +49,7 @@ pub struct PdConfig {
     /// 10 minutes. Each GC run resolves the locks of dead transactions in every region, using the
     /// addresses that the stores advertise.
     pub gc_life_time: Duration,
-    /// The interval between advances of the safe point. Default 10 minutes.
+    /// The interval between advances of the safe point. Default 5 minutes.
     pub gc_run_interval: Duration,
     /// Whether to take GC back at startup from a client that had taken it over. Default false: only
     /// an operator knows that the client is gone permanently.
@@ -81,7 +81,7 @@ impl Default for PdConfig {
             grpc_memory_quota: 512 << 20,
             etcd: EtcdLimits::default(),
             gc_life_time: Duration::from_secs(600),
-            gc_run_interval: Duration::from_secs(600),
+            gc_run_interval: Duration::from_secs(300),
             gc_reclaim: false,
             separate_keyspaces: true,
             security: Security::disabled(),

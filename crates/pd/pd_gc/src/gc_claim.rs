@@ -10,7 +10,7 @@ use std::time::Duration;
 use pd_core::gc::Points;
 use runtime::Instant;
 
-/// The number of run intervals without an advance before a warning: 1 hour by default.
+/// The number of run intervals without an advance before a warning: 30 minutes by default.
 const QUIET_RUNS: u32 = 6;
 /// The warning repeats after this many such periods.
 const REPEATED: u32 = 24;

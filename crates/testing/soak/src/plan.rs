@@ -15,7 +15,7 @@ pub(crate) enum Step {
     Upgrade,
     StartLog,
     Peak,
-    /// With the default settings, GC runs twice before the warm-up ends.
+    /// With the default settings, GC has removed versions before the warm-up ends.
     WarmUp,
     FirstQuiet,
     Backup,

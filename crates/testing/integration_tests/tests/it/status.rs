@@ -100,7 +100,7 @@ async fn changes_take_effect_and_outlive_the_process() {
         ("raftstore.pd-store-heartbeat-tick-interval", "5s"),
         ("security.redact-info-log", "marker"),
         ("pd.embedded.gc-life-time", "1h"),
-        ("pd.embedded.gc-run-interval", "5m"),
+        ("pd.embedded.gc-run-interval", "7m"),
         ("pd.embedded.etcd.history-bytes", "16MiB"),
         ("pd.embedded.etcd.history-revisions", "5000"),
         ("pd.embedded.etcd.max-leases", "16"),
