@@ -26,7 +26,8 @@ fn idle_store_is_not_scanned() {
     let stepper = Stepper::new(1);
     let engine = MemEngine::new();
     let settings = Settings::new(&Config::default());
-    let (safe_point, runtime) = (SafePoint::default(), stepper.runtime());
+    let safe_point = SafePoint::default();
+    let runtime = stepper.runtime();
     let data = [Data::Transactions];
     let mut collector = Collector::new(engine.clone(), safe_point, settings, (1, &data), &runtime);
     let (_trigger, stop) = shutdown_pair();
@@ -84,7 +85,9 @@ fn completed_pass_is_not_repeated_after_a_restart() {
         }
         (due, collector.safe_point.get().into_inner())
     };
-    let (nothing, everything) = (Due::Nothing, Due::Everything);
+
+    let nothing = Due::Nothing;
+    let everything = Due::Everything;
     assert_eq!(run(&[], Some(10)), (vec![], 0));
     assert_eq!(run(&[], Some(100)), (vec![], 0));
     assert_eq!(run(&[50], None), (vec![everything], 50));
