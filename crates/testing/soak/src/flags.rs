@@ -158,7 +158,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
         return Err("the prefix must not be empty");
     }
 
-    // The backup, the log and the compaction would get other keys than the load: `\x41` is `A`.
+    // The backup and the log would get other keys than the load: `\x41` is `A`.
     if text.contains('\\') {
         return Err("the prefix must have no backslash, which tikv-ctl reads as an escape");
     }

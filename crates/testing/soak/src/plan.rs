@@ -59,7 +59,7 @@ const STEPS: [(Step, f64); 22] = [
     (Step::AfterOverload, 10.0),
     (Step::MiddleQuiet, 30.0),
     (Step::Kills, 5.0),
-    (Step::Replacement, 19.0),
+    (Step::Replacement, 20.0),
     (Step::AfterReplacement, 25.0),
     (Step::LastQuiet, 30.0),
     (Step::Compaction, 0.5),
@@ -71,7 +71,7 @@ const STEPS: [(Step, f64); 22] = [
     (Step::LogCheck, 0.0),
 ];
 
-/// Returns the steps that apply to the cluster. Together they last `settings.length`.
+/// Returns the steps that apply to the cluster. Those with load last `settings.length` together.
 pub(crate) fn steps(settings: &Settings) -> Vec<(Step, Duration)> {
     let applies = |(step, _): &(Step, f64)| match step {
         Step::FirstPeak | Step::Upgrade | Step::Kills | Step::Replacement => {
@@ -82,8 +82,11 @@ pub(crate) fn steps(settings: &Settings) -> Vec<(Step, Duration)> {
     };
     let steps = Vec::from_iter(STEPS.into_iter().filter(applies));
 
-    let all_minutes: f64 = steps.iter().map(|(_, minutes)| minutes).sum();
-    let scale = |(step, minutes)| (step, settings.length.0.mul_f64(minutes / all_minutes));
+    let has_load = |(step, _): &&(Step, f64)| step.demand() != Demand::None;
+    let loaded_steps = steps.iter().filter(has_load);
+    let loaded_minutes: f64 = loaded_steps.map(|(_, minutes)| minutes).sum();
+
+    let scale = |(step, minutes)| (step, settings.length.0.mul_f64(minutes / loaded_minutes));
     steps.into_iter().map(scale).collect()
 }
 
@@ -126,6 +129,9 @@ impl Step {
             Step::Fill | Step::StartLog | Step::Verification | Step::StopLog | Step::LogCheck => {
                 Demand::None
             }
+            // Stores compact one after another. Under load, the first would have new garbage by the
+            // time that the last is done, and the report would take that for data.
+            Step::Compaction | Step::LastCompaction => Demand::None,
             Step::FirstPeak | Step::Peak => Demand::Saturating,
             Step::Overload => Demand::TimesPeak(2.0),
             _ => Demand::TimesPeak(0.5),

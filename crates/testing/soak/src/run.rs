@@ -338,11 +338,9 @@ impl Work<'_> {
         remove_directory(&path)
     }
 
+    /// Compacts all keys. A compaction of the prefix alone would leave the garbage in blob files,
+    /// and the report would take that for data.
     async fn compact(&self) -> anyhow::Result<()> {
-        let rows = &self.workload.rows;
-
-        self.access
-            .run(&["compact", "--", &rows.key(0), &rows.key(u32::MAX)])
-            .await
+        self.access.run(&["compact"]).await
     }
 }

@@ -2,9 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use client::{Client, Scan};
@@ -14,6 +15,7 @@ use test_cluster::{TikvServer, binaries, ports_in_a_row};
 use tokio::signal::unix::{SignalKind, signal};
 
 const FAILED: i32 = 1;
+const GOAL_MISSED: i32 = 3;
 const UNFINISHED: i32 = 4;
 
 fn soak(home: &Path, flags: &[&str]) -> Command {
@@ -75,6 +77,14 @@ async fn keys(client: &Client) -> Vec<String> {
 
     let keys = pairs.map_ok(|(key, _)| String::from_utf8(key).unwrap());
     keys.try_collect().await.unwrap()
+}
+
+fn blob_files(server: &TikvServer) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(server.data_dir().join("db")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+
+    let is_blob_file = |path: &PathBuf| path.extension() == Some("blob".as_ref());
+    paths.filter(is_blob_file).collect()
 }
 
 #[tokio::test]
@@ -155,6 +165,29 @@ async fn restart_of_a_given_server_while_the_run_is_stopped_is_an_exit() {
 }
 
 #[tokio::test]
+async fn full_compaction_rewrites_the_blob_files() {
+    let (server, client, pd) = given_cluster().await;
+    let home = tempfile::tempdir().unwrap();
+
+    let large_value = vec![1; 64 << 10];
+    let put = client.transact(async |txn| txn.put("other", large_value.clone()).await);
+    put.await.unwrap();
+
+    // A compaction begins with a flush, which writes the value to a blob file.
+    let mut flush = Command::new(binaries::tikv_ctl().unwrap());
+    flush.args([&pd, "compact"]);
+    assert_eq!(run(flush).0, 0);
+
+    let old_files = blob_files(&server);
+    assert!(!old_files.is_empty());
+
+    let (exit_code, printed) = run(soak(home.path(), &[&pd, "--length=5s"]));
+    assert!(matches!(exit_code, 0 | GOAL_MISSED), "{printed}");
+
+    assert!(blob_files(&server).is_disjoint(&old_files));
+}
+
+#[tokio::test]
 async fn closed_terminal_stops_the_run() {
     let (_server, _client, pd) = given_cluster().await;
     let home = tempfile::tempdir().unwrap();
@@ -186,7 +219,7 @@ fn own_servers_pass_every_step_across_an_interrupted_replacement() {
 
     // The ratios of such short steps mean nothing, so a goal may be missed.
     let (exit_code, printed) = run(command());
-    assert!(matches!(exit_code, 0 | 3), "{printed}");
+    assert!(matches!(exit_code, 0 | GOAL_MISSED), "{printed}");
     for reason in [
         "not measured yet",
         "not verified",
