@@ -14,6 +14,7 @@ pub(crate) enum Step {
     FirstPeak,
     Upgrade,
     StartLog,
+    /// Lasts two intervals of GC. A shorter step would mostly measure whether a pass is running.
     Peak,
     /// With the default settings, GC has removed versions before the warm-up ends.
     WarmUp,
@@ -51,8 +52,8 @@ const STEPS: [(Step, f64); 22] = [
     (Step::FirstPeak, 1.0),
     (Step::Upgrade, 5.0),
     (Step::StartLog, 0.0),
-    (Step::Peak, 4.0),
-    (Step::WarmUp, 25.0),
+    (Step::Peak, 10.0),
+    (Step::WarmUp, 16.0),
     (Step::FirstQuiet, 30.0),
     (Step::Backup, 15.0),
     (Step::Overload, 10.0),
@@ -60,7 +61,7 @@ const STEPS: [(Step, f64); 22] = [
     (Step::MiddleQuiet, 30.0),
     (Step::Kills, 5.0),
     (Step::Replacement, 20.0),
-    (Step::AfterReplacement, 25.0),
+    (Step::AfterReplacement, 28.0),
     (Step::LastQuiet, 30.0),
     (Step::Compaction, 0.5),
     (Step::Deletion, 0.0),
@@ -90,9 +91,9 @@ pub(crate) fn steps(settings: &Settings) -> Vec<(Step, Duration)> {
     steps.into_iter().map(scale).collect()
 }
 
-/// Returns the time from the start of the warm-up to the end of the middle quiet step.
+/// Returns the time from the start of the peak step to the end of the middle quiet step.
 pub(crate) fn time_without_restart(settings: &Settings) -> Duration {
-    let stretch = Step::WarmUp..=Step::MiddleQuiet;
+    let stretch = Step::Peak..=Step::MiddleQuiet;
 
     let steps = steps(settings).into_iter();
     let within = steps.filter(|(step, _)| stretch.contains(step));

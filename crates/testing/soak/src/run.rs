@@ -37,9 +37,9 @@ pub(crate) async fn go_on(
         (access, None)
     } else {
         console::notice("starting three servers");
-        if Step::WarmUp < next_step && next_step <= Step::MiddleQuiet {
+        if Step::Peak < next_step && next_step <= Step::MiddleQuiet {
             console::notice(
-                "warning: the servers restart between the warm-up and the end of the middle quiet \
+                "warning: the servers restart between the peak and the end of the middle quiet \
                  step, so this run cannot meet the goals that need that time without a restart",
             );
         }
