@@ -4,8 +4,8 @@
 //! blobs of the oldest files, and does that in every compaction, even if there is no garbage. SSTs
 //! with blobs are small and span many keys, so a load would copy its data over and over.
 //!
-//! So the GC runs only from when a third of the blob files is garbage until a fifth is. In the
-//! worst case it then copies four bytes of blobs for each byte that it frees. Large SSTs make it
+//! So the GC runs only from when a quarter of the blob files is garbage until a seventh is. In the
+//! worst case it then copies six bytes of blobs for each byte that it frees. Large SSTs make it
 //! start later, because it may rewrite them too. On a disk with less free space than garbage it
 //! starts earlier, and may copy more. So it does while the store rejects writes.
 
@@ -20,13 +20,15 @@ use crate::error::from_rocks;
 
 /// Less garbage than this is never collected.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
-/// The GC starts when there are fewer live bytes than this for each byte of garbage.
-const LIVE_PER_GARBAGE: u64 = 2;
+/// The GC starts when there are fewer live bytes than this for each byte of garbage. Together
+/// with the garbage that no compaction has found yet, the files should stay below 1.5 times the
+/// live data.
+const LIVE_PER_GARBAGE: u64 = 3;
 /// The same on a full disk.
 const LIVE_PER_GARBAGE_MAX: u64 = 32;
 /// One more byte of garbage is tolerated for this many bytes of SSTs. That is less than for live
 /// blobs, because SSTs have garbage of their own.
-const SST_BYTES_PER_GARBAGE: u64 = 6;
+const SST_BYTES_PER_GARBAGE: u64 = 12;
 
 /// The bytes of the oldest files from which compactions relocate blobs. Such a compaction keeps
 /// others from its key range, so it must not take long.
@@ -215,11 +217,11 @@ mod tests {
         }
     }
 
-    #[test_case(50, Setting::Off => false)]
-    #[test_case(51, Setting::Off => true)]
-    #[test_case(26, RUNNING => true)]
-    #[test_case(25, RUNNING => false)]
-    fn runs_from_a_third_down_to_a_fifth(garbage_gib: u64, current: Setting) -> bool {
+    #[test_case(33, Setting::Off => false)]
+    #[test_case(34, Setting::Off => true)]
+    #[test_case(17, RUNNING => true)]
+    #[test_case(16, RUNNING => false)]
+    fn runs_from_a_quarter_down_to_a_seventh(garbage_gib: u64, current: Setting) -> bool {
         let space = space(garbage_gib, 1_000 * GIB);
         space.batch_bytes_after(current).is_some()
     }
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test_case(100 => false; "little garbage is not worth rewriting many SSTs")]
-    #[test_case(250 => true; "a quarter of the data is")]
+    #[test_case(125 => true; "an eighth of the data is")]
     fn starts_later_beside_large_ssts(garbage_gib: u64) -> bool {
         let space = Space {
             sst_bytes: 900 * GIB,
