@@ -8,7 +8,7 @@
 //!   has one environment for all profiles, so `librocksdb-sys` gets an empty `librocksdb.a`, and
 //!   the build script of `engine_rocks` links the library for its profile.
 //! - Sources are compiled in unity batches, so the compiler parses the headers once per batch.
-//! - The cache directory is named after a hash of the recipe: version, compiler and flags.
+//! - The cache directory is named after a hash of the recipe: versions, compiler and flags.
 //! - A finished object file or archive gets its name by a rename, so an interrupted build resumes.
 //! - A file lock lets two builds on one machine share the work instead of racing.
 
@@ -122,6 +122,8 @@ const ITERATOR_FLAGS: &[&str] = &[
 /// Everything that determines the compiled libraries.
 pub(super) struct Recipe {
     version: String,
+    /// The versions of LZ4 and Zstandard. RocksDB is compiled against their headers.
+    compression_versions: [String; 2],
     /// The first line of `c++ --version`.
     compiler: String,
     flags: Vec<String>,
@@ -196,6 +198,10 @@ impl Recipe {
         includes.push(root("zstd-sys")?.join("zstd/lib"));
         Ok(Some(Recipe {
             version: binding.version.to_string(),
+            compression_versions: [
+                package("lz4-sys")?.version.to_string(),
+                package("zstd-sys")?.version.to_string(),
+            ],
             compiler: compiler.lines().next().unwrap_or_default().to_owned(),
             flags: flags.map(str::to_owned).collect(),
             includes,
@@ -205,8 +211,12 @@ impl Recipe {
 
     /// Returns the directory below `cache` for the libraries of this recipe.
     pub(super) fn directory(&self, cache: &Path) -> PathBuf {
+        let text = format!(
+            "{} {:?} {:?} {:?}",
+            self.compiler, self.compression_versions, self.flags, self.batches
+        );
+
         // FNV-1a: the name must not change with the Rust version, as that of `DefaultHasher` may.
-        let text = format!("{} {:?} {:?}", self.compiler, self.flags, self.batches);
         let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
@@ -383,6 +393,7 @@ mod tests {
     fn recipe(sources: &Path, list: &str) -> Recipe {
         Recipe {
             version: "1.0".to_owned(),
+            compression_versions: ["1.9".to_owned(), "1.5".to_owned()],
             compiler: "c++ 12".to_owned(),
             flags: vec!["-O0".to_owned()],
             includes: vec![sources.to_owned()],
@@ -427,6 +438,7 @@ mod tests {
         assert_ne!(directory(|it| it.compiler.push('1')), plain);
         assert_ne!(directory(|it| it.flags.push("-msse4.2".into())), plain);
         assert_ne!(directory(|it| it.version.push('1')), plain);
+        assert_ne!(directory(|it| it.compression_versions[1].push('1')), plain);
         assert_ne!(directory(|it| it.batches = batches("b.cc")), plain);
     }
 
