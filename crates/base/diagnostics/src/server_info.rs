@@ -4,7 +4,6 @@
 //! memory is that of the process's cgroup, if it has a limit.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use kvproto::diagnosticspb::{ServerInfoItem, ServerInfoType};
 use procfs::process::Process;
 use procfs::{CpuInfo, Current as _, CurrentSI as _, KernelStats, LoadAverage, Meminfo};
 use runtime::Runtime;
+use walkdir::os::unix::PermissionsExt as _;
 
 use crate::cgroup;
 

@@ -164,7 +164,7 @@ impl ClusterFile {
         let advance = |last_ms| (tso_ms >= last_ms + GAP_STEP_MS).then_some(tso_ms);
         if self
             .last_gap_ms
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, advance)
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, advance)
             .is_ok()
         {
             self.write_on_a_thread(runtime).await;
@@ -207,8 +207,8 @@ impl ClusterFile {
 
     /// Keeps the file up to date. It blocks on disk IO and never completes.
     pub async fn keep_current(self: Arc<Self>, pd: RpcClient, timer: Timer) {
-        for round in 0.. {
-            if round % STORES_EVERY == 1
+        for round in (0..STORES_EVERY).cycle() {
+            if round == 1
                 && let Ok(stores) = pd.get_all_stores(true).await
             {
                 let profiles = stores.iter().filter_map(StoreProfile::of);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use access::internal::Role;
-use schemars::r#gen::SchemaSettings;
+use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
@@ -39,8 +39,8 @@ const WATCH_EVENTS: &str = "Server-sent events, whose data is JSON: `changes` ha
 #[must_use]
 pub fn document() -> Value {
     // OpenAPI 3.1 takes plain JSON Schema.
-    let mut settings = SchemaSettings::draft2019_09();
-    settings.definitions_path = "#/components/schemas/".to_owned();
+    let mut settings = SchemaSettings::draft2020_12();
+    settings.definitions_path = "/components/schemas".into();
     let mut schemas = settings.into_generator();
 
     let mut paths = json!({});
@@ -61,7 +61,7 @@ pub fn document() -> Value {
             "description": "Every request is linearizable. With TLS, a client certificate names the caller.",
         },
         "paths": paths,
-        "components": { "schemas": schemas.take_definitions() },
+        "components": { "schemas": schemas.take_definitions(true) },
     })
 }
 

@@ -1,26 +1,22 @@
 //! The JSON forms that all routes share: keys and values, timestamps, and stored pairs.
 
+use std::borrow::Cow;
+
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::internal::Versioned;
-use schemars::schema::Schema;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::{Value, json};
 use txn_types::TimeStamp;
 
 use crate::error::{Code, Result, invalid};
 
 pub(crate) const JSON: &str = "application/json";
-
-fn schema(document: Value) -> Schema {
-    serde_json::from_value(document).expect("the document is a JSON schema")
-}
 
 /// A key or a value: a string if it is UTF-8, and else `{"base64": "…"}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,14 +55,14 @@ impl<'de> Deserialize<'de> for Data {
 }
 
 impl JsonSchema for Data {
-    fn schema_name() -> String {
+    fn schema_name() -> Cow<'static, str> {
         "Data".into()
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         let padded_base64 = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$";
 
-        schema(json!({
+        json_schema!({
             "description": "A key or a value. A response has a string whenever the bytes are UTF-8.",
             "oneOf": [
                 { "type": "string" },
@@ -77,7 +73,7 @@ impl JsonSchema for Data {
                     "additionalProperties": false,
                 },
             ],
-        }))
+        })
     }
 }
 
@@ -114,16 +110,16 @@ impl<'de> Deserialize<'de> for Timestamp {
 }
 
 impl JsonSchema for Timestamp {
-    fn schema_name() -> String {
+    fn schema_name() -> Cow<'static, str> {
         "Timestamp".into()
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        schema(json!({
+        json_schema!({
             "description": "A timestamp of the cluster: an unsigned 64-bit number.",
             "type": "string",
             "pattern": "^[0-9]{1,20}$",
-        }))
+        })
     }
 }
 

@@ -78,7 +78,7 @@ impl Clients {
         let is_due = |until| (until <= now).then_some(next);
         let due = self
             .quiet_until
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, is_due);
         if due.is_ok() {
             tracing::info!(
                 common_name = PeerNames::of_certificate(certificate).common_name,

@@ -98,6 +98,10 @@ fn keys_match(identity: &CertifiedKey) -> std::result::Result<(), rustls::Error>
 
 /// Returns the `rustls` crypto provider. It is explicit, so that no dependency can choose another
 /// for the process.
+///
+/// `rustls` deprecates this one because it has no post-quantum key exchange. The other provider,
+/// AWS-LC, would add a large C library to every build.
+#[expect(deprecated, reason = "see above")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

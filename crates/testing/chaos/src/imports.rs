@@ -37,7 +37,7 @@ impl Imports {
         let (ctl, pd) = (binaries::tikv_ctl()?, cluster.pd_endpoints().join(","));
         let (file, done) = (home.join("import.jsonl"), self.clone());
         tasks.spawn(async move {
-            for import in 0.. {
+            for import in 0..usize::MAX {
                 let (mut command, file) = (Command::new(&ctl), file.clone());
                 command.args(["--pd", &pd, "--timeout", "1s", "import"]);
                 let run = move || {

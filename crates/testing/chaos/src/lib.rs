@@ -1,6 +1,7 @@
 //! Crate root: rounds of fault injection, each followed by a full consistency check. The crate must
 //! never inspect a server's internals: it sees only what clients and operators see.
 #![doc = include_str!("../README.md")]
+#![expect(clippy::result_large_err, reason = "`tikv_client` defines the error")]
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,5 @@
 //! Measures how much memory a closure allocates on the current thread.
 
-use std::cell::RefCell;
-
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp};
 
 #[global_allocator]
@@ -9,11 +7,17 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 thread_local! {
     /// jemalloc's counter of the bytes that this thread has allocated. It never decreases.
-    static COUNTER: RefCell<Option<ThreadLocal<u64>>> = RefCell::new(allocatedp::read().ok());
+    static COUNTER: Option<ThreadLocal<u64>> = allocatedp::read().ok();
 }
 
+#[allow(unsafe_code, reason = "reads a counter of jemalloc")]
 fn so_far() -> u64 {
-    COUNTER.with_borrow(|counter| counter.as_ref().map_or(0, |counter| counter.get()))
+    let Some(counter) = COUNTER.with(|counter| *counter) else {
+        return 0;
+    };
+
+    // SAFETY: the counter lives until its thread exits, and no destructor of a thread measures.
+    unsafe { counter.get() }
 }
 
 /// Runs `work` and counts the bytes that it allocated, including those that it freed again.

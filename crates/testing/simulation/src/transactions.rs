@@ -243,7 +243,7 @@ impl Client {
 
     /// Prewrites all keys. Returns `None` if the client has crashed.
     async fn lock(&self, transaction: &Transaction<'_>) -> Option<Prewritten> {
-        let mut commit_ts = Some(TimeStamp::zero()).filter(|_| transaction.kind == Kind::Async);
+        let mut commit_ts = (transaction.kind == Kind::Async).then(TimeStamp::zero);
         for key in transaction.writes.keys() {
             if self.dies() {
                 return None;

@@ -108,13 +108,17 @@ impl Place {
         Place::of(&executable)
     }
 
-    /// `target/<profile>/deps/<name>-<hash>` is where cargo puts a test.
+    /// Cargo puts a test into `target/<profile>/build/<package>/<hash>/out`.
     fn of(executable: &Path) -> anyhow::Result<Place> {
+        const LEVELS_BELOW_BUILD: usize = 4;
+
         let output = executable
             .ancestors()
-            .find(|path| path.file_name().is_some_and(|name| name == "deps"))
+            .nth(LEVELS_BELOW_BUILD)
+            .filter(|directory| directory.ends_with("build"))
             .and_then(Path::parent)
-            .with_context(|| format!("{} is not below a deps directory", executable.display()))?;
+            .with_context(|| format!("{} is not a test that cargo built", executable.display()))?;
+
         let name = output
             .file_name()
             .and_then(|name| name.to_str())
@@ -219,14 +223,18 @@ mod tests {
 
     #[test]
     fn profile_and_directory_come_from_the_path_of_the_test() {
-        let place = Place::of(Path::new("/t/debug/deps/it-0123")).unwrap();
+        let place = Place::of(Path::new("/t/debug/build/pd/0123/out/it-0123")).unwrap();
         assert_eq!(
             (place.output.to_str(), place.profile.as_str()),
             (Some("/t/debug"), "dev")
         );
-        let place = Place::of(Path::new("/t/x86_64-unknown-linux-gnu/release/deps/it")).unwrap();
+
+        let cross_compiled = "/t/x86_64-unknown-linux-gnu/release/build/build/0123/out/it";
+        let place = Place::of(Path::new(cross_compiled)).unwrap();
         assert_eq!(place.profile, "release");
+
         assert!(Place::of(Path::new("/usr/bin/it")).is_err());
+        assert!(Place::of_this_process().unwrap().output.is_dir());
     }
 
     #[test]

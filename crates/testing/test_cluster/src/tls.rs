@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -122,13 +123,17 @@ impl Trust {
     }
 }
 
+#[expect(deprecated, reason = "the servers use this provider too")]
+fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 fn http_config(ca: &Path, client_cert: Option<ClientCert>) -> anyhow::Result<TlsConfig> {
     let authorities = for_ureq(&certificates(ca)?);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
 
     Ok(TlsConfig::builder()
         .provider(TlsProvider::Rustls)
-        .unversioned_rustls_crypto_provider(provider)
+        .unversioned_rustls_crypto_provider(crypto_provider())
         .root_certs(RootCerts::new_with_certs(&authorities))
         .client_cert(client_cert)
         .build())
@@ -148,8 +153,7 @@ fn trusting(ca: &Path) -> anyhow::Result<WantsIdentity> {
     for authority in certificates(ca)? {
         roots.add(authority)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider);
+    let builder = ClientConfig::builder_with_provider(crypto_provider());
     Ok(builder
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots))

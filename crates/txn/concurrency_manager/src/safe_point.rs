@@ -13,6 +13,8 @@ use txn_types::{Key, TimeStamp};
 /// they are the key mode, `r` or `x`, and the keyspace id.
 type Prefix = u32;
 
+const KEY_MODES: [u8; 2] = *b"rx";
+
 fn prefix_of(encoded: &[u8]) -> Prefix {
     let byte = |at| encoded.get(at).copied().unwrap_or_default();
     Prefix::from_be_bytes([byte(0), byte(1), byte(2), byte(3)])
@@ -81,7 +83,7 @@ impl SafePoints {
     pub fn new(common: TimeStamp, own: impl IntoIterator<Item = (u32, TimeStamp)>) -> Self {
         let both = |(id, ts): (u32, TimeStamp)| {
             let [_, high, middle, low] = id.to_be_bytes();
-            [b'r', b'x'].map(|kind| (Prefix::from_be_bytes([kind, high, middle, low]), ts))
+            KEY_MODES.map(|kind| (Prefix::from_be_bytes([kind, high, middle, low]), ts))
         };
         SafePoints {
             common,
@@ -249,7 +251,7 @@ mod tests {
             (0..300).take_while(rejected).count()
         };
         let of = |keys: &[Key]| least(KeySpan::of_keys(keys));
-        for kind in [b'r', b'x'] {
+        for kind in *b"rx" {
             assert_eq!(of(&[key(kind, 4, b"k")]), 100);
             assert_eq!(of(&[key(kind, 5, b""), key(kind, 5, b"k")]), 10);
             assert_eq!(of(&[key(kind, 7, b"k")]), 200);

@@ -72,6 +72,10 @@ pub(crate) fn connect(config: &GCS, environment: &Environment) -> Result<Bucket>
         .with_bucket_name(&config.bucket)
         .with_client_options(transport::client_options(endpoint));
 
+    // All other requests use the XML API. A bulk delete needs the JSON API, which an endpoint may
+    // lack.
+    builder = builder.with_disable_bulk_delete(true);
+
     if is_service_account_key(&config.credentials_blob) {
         builder = builder.with_service_account_key(&config.credentials_blob);
     } else if !config.credentials_blob.is_empty() {

@@ -79,7 +79,7 @@ fn scans_end_with_the_region<E: Engine>(subject: &Subject<E>) {
         let puts = ["d", "g", "m"].map(|name| Modify::Put(cf, key(name), b"v".into()));
         subject.write(WriteData::new(puts.into())).unwrap();
     }
-    let bound = |name: &str| Some(key(name).into_encoded()).filter(|_| !name.is_empty());
+    let bound = |name: &str| (!name.is_empty()).then(|| key(name).into_encoded());
     for (lower, upper, expected) in [
         ("", "", "dgm"),
         ("a", "z", "dgm"),

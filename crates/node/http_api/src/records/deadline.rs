@@ -28,7 +28,7 @@ const POSTPONEMENT_MS_MAX: u64 = 30_000;
 
 /// The seconds after which the key is deleted, unless it has been written again.
 #[derive(Clone, Copy, Deserialize, JsonSchema)]
-pub(crate) struct Ttl(#[schemars(range(min = 1, max = "TTL_SECS_MAX"))] u64);
+pub(crate) struct Ttl(#[schemars(range(min = 1, max = TTL_SECS_MAX))] u64);
 
 impl Ttl {
     pub(crate) fn parse(text: &str) -> Result<Duration> {

@@ -19,13 +19,13 @@ const LIST_LENGTH_MAX: u32 = OPERATIONS_MAX as u32;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TxnRequest {
-    #[schemars(length(max = "LIST_LENGTH_MAX"))]
+    #[schemars(length(max = LIST_LENGTH_MAX))]
     pub(super) compare: Vec<Comparison>,
     /// Runs in order if all comparisons hold.
-    #[schemars(length(max = "LIST_LENGTH_MAX"))]
+    #[schemars(length(max = LIST_LENGTH_MAX))]
     pub(super) success: Vec<Operation>,
     /// Runs in order otherwise.
-    #[schemars(length(max = "LIST_LENGTH_MAX"))]
+    #[schemars(length(max = LIST_LENGTH_MAX))]
     pub(super) failure: Vec<Operation>,
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Range {
     /// The first key above the range.
     end: Option<Data>,
     /// Takes only the first so many keys.
-    #[schemars(range(min = 1, max = "TXN_RANGE_KEYS_MAX"))]
+    #[schemars(range(min = 1, max = TXN_RANGE_KEYS_MAX))]
     pub(super) limit: Option<usize>,
     /// Begins with the highest key.
     #[serde(default)]

@@ -13,7 +13,7 @@ use store_tasks::internal::StoreContext;
 use super::Services;
 
 /// The first byte of raw keys and of transactional keys under API V2.
-const MODES: [u8; 2] = [b'r', b'x'];
+const MODES: [u8; 2] = *b"rx";
 const ID_MAX: u32 = (1 << 24) - 1;
 
 pub(super) fn start<N: NodeEngine>(store: &StoreContext<'_, N>, services: &mut Services) {

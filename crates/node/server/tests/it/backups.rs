@@ -39,8 +39,7 @@ impl Interrupter {
             let count_down = |left: usize| left.checked_sub(1);
 
             if event == Event::PhaseEnded
-                && phases_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down)
-                    == Ok(1)
+                && phases_left.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down) == Ok(1)
             {
                 should_stop.store(true, Ordering::Relaxed);
             }

@@ -9,7 +9,7 @@ use codec::bytes::encode_bytes;
 use super::{ID_MAX, Keyspaces};
 
 /// The mode prefixes of keys: raw and transactional.
-const MODES: [u8; 2] = [b'r', b'x'];
+const MODES: [u8; 2] = *b"rx";
 /// The maximum number of split keys per call. The next call finds the rest.
 const SPLIT_KEYS_MAX: usize = 64;
 

@@ -22,7 +22,7 @@ use crate::layout::{
 const OPERATORS_PER_ROUND: u64 = 3;
 
 /// The first byte of the raw keys of a keyspace, and of its transactional keys.
-const KEY_MODES: [u8; 2] = [b'r', b'x'];
+const KEY_MODES: [u8; 2] = *b"rx";
 
 impl Exporter<'_> {
     pub(super) fn export_scheduling(&mut self) -> Result<()> {

@@ -165,19 +165,21 @@ impl Synced {
 fn encode(places: &[Place; 2]) -> [u8; PLACES_BYTES] {
     let mut bytes = [0; PLACES_BYTES];
     let numbers = places.iter().flat_map(|place| [place.file, place.offset]);
-    for (into, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        into.copy_from_slice(&number.to_be_bytes());
+
+    let (words, _checksum) = bytes.as_chunks_mut();
+    for (word, number) in words.iter_mut().zip(numbers) {
+        *word = number.to_be_bytes();
     }
+
     let checksum = crc32fast::hash(&bytes[..PLACES_BYTES - 4]);
     bytes[PLACES_BYTES - 4..].copy_from_slice(&checksum.to_be_bytes());
     bytes
 }
 
 fn decode(bytes: &[u8; PLACES_BYTES]) -> Option<[Place; 2]> {
-    let mut numbers = bytes.chunks_exact(8).map(|number| {
-        let number = number.first_chunk().copied();
-        number.map_or(0, u64::from_be_bytes)
-    });
+    let (words, _checksum) = bytes.as_chunks();
+    let mut numbers = words.iter().copied().map(u64::from_be_bytes);
+
     let mut place = || {
         Some(Place {
             file: numbers.next()?,

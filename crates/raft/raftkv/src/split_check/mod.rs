@@ -107,9 +107,7 @@ impl SizeDiff {
     pub(crate) fn invalidate(&self) {
         // A running check subtracts what it has seen, which must leave this much.
         let add = |bytes: u64| bytes.checked_add(1 << 40);
-        let _ = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     pub(crate) fn add(&self, bytes: usize) {

@@ -108,7 +108,7 @@ impl StoreMeta {
         let update = self
             .free_space
             .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take);
 
         update.is_ok() || entry_bytes <= SMALL_APPEND_BYTES
     }

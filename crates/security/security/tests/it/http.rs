@@ -21,6 +21,8 @@ pub(crate) fn connector(ca: &str, pair: Option<&Pair>, protocols: &[&str]) -> Tl
     for der in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         roots.add(der.unwrap()).unwrap();
     }
+
+    #[expect(deprecated, reason = "the servers use this provider too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -17,7 +17,7 @@ use lock_manager::{Detector, DetectorLimits};
 use online_config::{ReadableDuration, ReadableSize};
 use runtime::Stepper;
 use storage::{AcquirePessimisticLock, Config, PessimisticLocked, Storage};
-use tikv_jemalloc_ctl::thread::{allocatedp, deallocatedp};
+use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
 
@@ -39,9 +39,16 @@ pub(crate) struct Store {
 /// Returns the bytes that this thread has allocated and not freed, including allocator rounding.
 /// Returns `None` if the allocator is not jemalloc.
 pub(crate) fn bytes_of_thread() -> Option<u64> {
-    let allocated = allocatedp::read().ok()?.get();
-    let given_back = deallocatedp::read().ok()?.get();
+    let allocated = value_of(allocatedp::read().ok()?);
+    let given_back = value_of(deallocatedp::read().ok()?);
+
     (allocated > 0).then(|| allocated.wrapping_sub(given_back))
+}
+
+#[allow(unsafe_code, reason = "reads a counter of jemalloc")]
+fn value_of(counter: ThreadLocal<u64>) -> u64 {
+    // SAFETY: the counter lives until its thread exits, and no destructor of a thread measures.
+    unsafe { counter.get() }
 }
 
 impl Store {

@@ -453,7 +453,7 @@ async fn every_alert_fires_on_bad_values_of_the_real_series() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         exporters.push(listener.local_addr().unwrap());
         tokio::spawn(async move {
-            for scrapes in 1.. {
+            for scrapes in 1..u32::MAX {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
                 let mut head = String::new();
                 while stream

@@ -85,7 +85,7 @@ async fn closed_loop(workload: Arc<Workload>, permits: Arc<Semaphore>) {
 async fn open_loop(workload: Arc<Workload>, permits: Arc<Semaphore>, rate: f64) {
     let began = Instant::now();
 
-    for number in 0u64.. {
+    for number in 0..u64::MAX {
         let due = began + Duration::from_secs_f64(number as f64 / rate);
         sleep_until(due).await;
 

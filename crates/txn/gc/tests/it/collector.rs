@@ -400,7 +400,7 @@ fn unparsable_record_is_kept_with_all_older_versions() {
     let corrupt = keys::data_key(at.as_encoded());
     batch.put(Cf::Write, &corrupt, b"?");
     // Raw data in the column family of records: its last bytes are no timestamp.
-    for last in [b'1', b'2'] {
+    for last in *b"12" {
         let raw = [b"za-raw-key-", &[last][..]].concat();
         batch.put(Cf::Write, &raw, b"P\x01v\x01x");
     }

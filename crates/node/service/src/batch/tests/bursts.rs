@@ -1,6 +1,5 @@
 //! Responses wait for the end of a burst of messages. The tests play gRPC's completion queue.
 
-use futures::FutureExt as _;
 use futures::channel::oneshot;
 
 use super::super::burst::{EMPTY_YIELDS_MAX, HELD_BYTES_MAX, YIELDS_MAX};

@@ -215,7 +215,7 @@ fn check_newest<S: Snapshot>(
 ) -> Result<(Option<Lock>, KeyLocked)> {
     let Some((commit_ts, write)) = reader.seek_write(key, TimeStamp::max())? else {
         let lock = new_lock(props, props.for_update_ts, LastChange::NotExist, false);
-        let lock = Some(lock).filter(|_| !props.lock_only_if_exists);
+        let lock = (!props.lock_only_if_exists).then_some(lock);
         return Ok((lock, key_result(props, None, None)));
     };
     let conflict = (commit_ts > props.for_update_ts).then_some(commit_ts);

@@ -111,6 +111,6 @@ impl KeyedCommand for Commit {
     }
 
     fn committed_at(&self, output: &TimeStamp) -> Option<TimeStamp> {
-        Some(*output).filter(|_| !self.target.keys.is_empty())
+        (!self.target.keys.is_empty()).then_some(*output)
     }
 }

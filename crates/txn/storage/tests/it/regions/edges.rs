@@ -49,7 +49,7 @@ fn scan_returns_the_part_inside_the_region() {
         for reverse in [false, true] {
             let ctx = Store::<ApiV1>::context(NEAR);
             let key = |name: &str| Key::from_raw(name.as_bytes());
-            let given = |name: &str| Some(key(name)).filter(|_| !name.is_empty());
+            let given = |name: &str| (!name.is_empty()).then(|| key(name));
             let (start, end) = match reverse {
                 false => (key(from), given(to)),
                 true => (key(to), given(from)),

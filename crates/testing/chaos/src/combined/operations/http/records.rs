@@ -111,7 +111,7 @@ impl Exchange<'_> {
         self.record_write(vec![(key, content)], outcome_of(results))
             .await;
 
-        let last_ts = Some(world.client.timestamp().await).filter(|_| have_all_ended);
+        let last_ts = have_all_ended.then_some(world.client.timestamp().await);
         let other_attempts = self.side_effects(vec![(key, content)], last_ts);
 
         let mut history = world.history.lock();
@@ -202,7 +202,7 @@ impl Exchange<'_> {
             }
         };
 
-        let last_ts = Some(world.client.timestamp().await).filter(|_| has_expired);
+        let last_ts = has_expired.then_some(world.client.timestamp().await);
         let reviews = self.side_effects(vec![(key, Content::Delete)], last_ts);
 
         let mut history = world.history.lock();
