@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the commands of the README: a Debian 12 with nothing but Rust, git and a C++ compiler, in
+# Measures the commands of the README: a Debian 14 with nothing but Rust, git and a C++ compiler, in
 # a chroot, and in it the two commands. Needs root. Takes as long as the first build does.
 #
 #   scripts/bare-machine.sh prepare DIR    make the bare machine
@@ -14,7 +14,8 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "$0")/.." && pwd)
-suite=bookworm
+# The first release whose compiler is GCC 16.
+suite=forky
 mirror=http://deb.debian.org/debian
 toolchain=$(sed -n 's/^channel = "\(.*\)"$/\1/p' "$repo/rust-toolchain.toml")
 

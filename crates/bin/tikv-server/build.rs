@@ -18,7 +18,9 @@ fn main() {
 
     cc::Build::new()
         .cpp(true)
-        .std("c++17")
+        .std("c++23")
+        // Abseil 2022 includes <ciso646>, which warns since C++20.
+        .flag("-Wno-cpp")
         .includes(&abseil.include_paths)
         .file("src/abseil.cc")
         .compile("abseil_settings");

@@ -21,7 +21,7 @@ fn main() {
 
     cc::Build::new()
         .cpp(true)
-        .std("c++20")
+        .std("c++23")
         // RocksDB is always built like this, and its headers must mean the same here.
         .define("NDEBUG", None)
         .flag("-isystem")

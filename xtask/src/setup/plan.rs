@@ -39,7 +39,7 @@ pub(crate) enum Missing {
 impl Missing {
     pub(crate) fn what(self) -> &'static str {
         match self {
-            Missing::Compiler => "a C++20 compiler",
+            Missing::Compiler => "a C++23 compiler",
             Missing::Make => "make",
             Missing::PkgConfig => "pkg-config",
             Missing::OpenSsl => "OpenSSL's headers",
@@ -52,9 +52,7 @@ impl Missing {
 
     pub(crate) fn why(self) -> &'static str {
         match self {
-            Missing::Compiler => {
-                "compiles RocksDB and the gRPC binding (g++ 11 or clang 14 or newer)"
-            }
+            Missing::Compiler => "compiles RocksDB and the gRPC binding (GCC 16 or newer)",
             Missing::Make => "builds jemalloc",
             Missing::PkgConfig => "finds OpenSSL and gRPC",
             Missing::OpenSsl => "TLS of the gRPC connections",

@@ -33,7 +33,7 @@ impl Found {
         let grpc_core = pkg_config.then(installed_grpc).flatten();
 
         Found {
-            compiler: compiles_cpp20(),
+            compiler: compiles_cpp23(),
             make: ask(Command::new("make").arg("--version")).is_some(),
             pkg_config,
             openssl: pkg_config
@@ -49,13 +49,14 @@ impl Found {
     }
 }
 
-/// Whether the default C++ compiler knows C++20 well enough for RocksDB's headers.
-fn compiles_cpp20() -> bool {
-    let program = "#include <concepts>\n#include <span>\n#include <string_view>\n\
-                   template <std::integral T> T twice(T x) { return x + x; }\n\
-                   int main() { return twice(0); }\n";
+/// Whether the default C++ compiler has the language and the library of C++23.
+fn compiles_cpp23() -> bool {
+    let program = "#include <expected>\n\
+                   struct Probe { int run(this Probe) { return 0; } };\n\
+                   int main() { return std::expected<Probe, int>()->run(); }\n";
+
     let child = Command::new("c++")
-        .args(["-std=c++20", "-fsyntax-only", "-x", "c++", "-"])
+        .args(["-std=c++23", "-fsyntax-only", "-x", "c++", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -53,7 +53,7 @@ impl PageCache {
         let (source, shim) = (home.join("shim.c"), home.join("shim.so"));
         fs::write(&source, include_str!("shim.c"))?;
         let mut compiler = Command::new("cc");
-        compiler.args(["-O1", "-std=c11", "-shared", "-fPIC"]);
+        compiler.args(["-O1", "-std=c23", "-shared", "-fPIC"]);
         compiler.args(["-Wall", "-Wextra", "-Wpedantic", "-Werror"]);
         let output = compiler.arg(&source).arg("-o").arg(&shim).output();
         let output = output.context("failed to start cc")?;

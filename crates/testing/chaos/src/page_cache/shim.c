@@ -30,7 +30,7 @@ struct record {
     uint64_t kind, device, inode, offset, length;
     unsigned char bytes[24];
 };
-_Static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 bytes");
+static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 bytes");
 
 static int journal = -1;
 static const char *listings;
@@ -38,7 +38,7 @@ static const char *slow_flag;
 static const char *uneven_flag;
 static const char *stalled_wal_flag;
 
-__attribute__((constructor)) static void open_journal(void) {
+[[gnu::constructor]] static void open_journal(void) {
     const char *path = getenv("POWER_LOSS_JOURNAL");
     if (path && (journal = open(path, O_WRONLY | O_APPEND | O_CLOEXEC)) < 0) abort();
     listings = getenv("POWER_LOSS_LISTINGS");
@@ -56,11 +56,11 @@ static void delay_unevenly(void) {
 }
 
 /* RocksDB names its WAL files by number, as in "db/000004.log". */
-static int is_wal(int fd) {
+static bool is_wal(int fd) {
     char link[32];
     char path[4096] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    if (readlink(link, path, sizeof path - 1) < 0) return 0;
+    if (readlink(link, path, sizeof path - 1) < 0) return false;
 
     return fnmatch("*/db/[0-9]*.log", path, 0) == 0;
 }
@@ -79,7 +79,7 @@ static void append(enum kind kind, const struct stat *file, off_t offset, off_t 
     if (syscall(SYS_write, journal, &record, sizeof record) != sizeof record) abort();
 }
 
-static int is_tracked(int fd, struct stat *file) {
+static bool is_tracked(int fd, struct stat *file) {
     return journal >= 0 && fstat(fd, file) == 0 && S_ISREG(file->st_mode);
 }
 
@@ -97,7 +97,7 @@ static void save(int fd, const struct stat *file, off_t offset, off_t end) {
         ssize_t got = pread(reader, page, wanted, offset);
         if (got <= 0) break;
         if (memcmp(page, zeros, got) == 0) {
-            append(OLD_ZEROS, file, offset, got, NULL);
+            append(OLD_ZEROS, file, offset, got, nullptr);
         } else {
             for (ssize_t at = 0; at < got; at += piece)
                 append(OLD_BYTES, file, offset + at, got - at < piece ? got - at : piece, page + at);
@@ -112,7 +112,7 @@ static void before_write(int fd, off_t offset, size_t length) {
     int saved_errno = errno;
     struct stat file;
     if (is_tracked(fd, &file)) {
-        append(SIZE, &file, file.st_size, 0, NULL);
+        append(SIZE, &file, file.st_size, 0, nullptr);
         if (fcntl(fd, F_GETFL) & O_APPEND) offset = file.st_size;
         if (offset < 0) offset = lseek(fd, 0, SEEK_CUR);
         off_t end = offset + (off_t)length < file.st_size ? offset + (off_t)length : file.st_size;
@@ -155,7 +155,7 @@ static void record_entries(int fd, const struct stat *directory) {
 /* A sync covers only what was written before it began. */
 static int recorded_sync(long call, int fd) {
     struct stat file, records;
-    int tracked = fstat(journal, &records) == 0 && is_tracked(fd, &file);
+    bool tracked = fstat(journal, &records) == 0 && is_tracked(fd, &file);
     if (slow_flag && access(slow_flag, F_OK) == 0) usleep(200000);
     delay_unevenly();
 
@@ -164,7 +164,7 @@ static int recorded_sync(long call, int fd) {
         record_entries(fd, &directory);
 
     int result = syscall(call, fd);
-    if (tracked && result == 0) append(SYNCED, &file, file.st_size, records.st_size, NULL);
+    if (tracked && result == 0) append(SYNCED, &file, file.st_size, records.st_size, nullptr);
     return result;
 }
 
@@ -205,7 +205,7 @@ int fallocate(int fd, int mode, off_t offset, off_t length) {
 int ftruncate(int fd, off_t length) {
     struct stat file;
     before_write(fd, 0, 0);
-    if (is_tracked(fd, &file)) append(TRUNCATED, &file, length, 0, NULL);
+    if (is_tracked(fd, &file)) append(TRUNCATED, &file, length, 0, nullptr);
     return syscall(SYS_ftruncate, fd, length);
 }
 

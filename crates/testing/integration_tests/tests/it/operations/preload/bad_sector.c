@@ -3,7 +3,6 @@
 
 #define _GNU_SOURCE
 #include <errno.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -14,7 +13,7 @@ static unsigned long bad_device;
 static unsigned long bad_inode;
 static long bad_offset;
 
-__attribute__((constructor)) static void read_variable(void) {
+[[gnu::constructor]] static void read_variable(void) {
     const char *value = getenv("BAD_SECTOR");
 
     if (!value || sscanf(value, "%lu %lu %ld", &bad_device, &bad_inode, &bad_offset) != 3) {

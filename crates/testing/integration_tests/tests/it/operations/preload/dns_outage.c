@@ -7,7 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#define TIMEOUT_SECONDS 5
+static constexpr unsigned TIMEOUT_SECONDS = 5;
 
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints,
                 struct addrinfo **records) {
@@ -16,6 +16,6 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
         return EAI_AGAIN;
     }
 
-    __typeof__(getaddrinfo) *look_up = dlsym(RTLD_NEXT, "getaddrinfo");
+    typeof(getaddrinfo) *look_up = dlsym(RTLD_NEXT, "getaddrinfo");
     return look_up(name, service, hints, records);
 }

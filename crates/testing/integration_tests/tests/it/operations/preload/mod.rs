@@ -19,7 +19,8 @@ impl Library {
         fs::write(dir.path().join("preload.c"), source).unwrap();
 
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror"]);
+        compiler.args(["-std=c23", "-shared", "-fPIC"]);
+        compiler.args(["-Wall", "-Wextra", "-Werror"]);
         compiler.args(["-o", LIBRARY, "preload.c", "-ldl"]);
         assert!(compiler.current_dir(&dir).status().unwrap().success());
 
