@@ -8,7 +8,7 @@ use crate::process::{ask, find_program, run};
 use crate::setup::Machine;
 
 /// The version of cargo-deny that CI compiles.
-const CARGO_DENY: &str = "0.20.2";
+const CARGO_DENY: &str = "0.22.3";
 
 /// The package that saves CI that build, on a machine with `micromamba`.
 pub(crate) const CARGO_DENY_PACKAGE: &str = "cargo-deny=0.19.0";
@@ -42,6 +42,7 @@ const PYTHON: &[&str] = &[
 #[derive(Clone, Copy)]
 pub(crate) enum Source {
     Npm,
+    PyPi,
     CondaForge,
 }
 
@@ -66,43 +67,43 @@ pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 5] = [
     ScriptCheck {
         program: "tsc",
         source: Source::Npm,
-        package: "typescript@5.9.3",
+        package: "typescript@7.1.2",
         flags: "--allowJs --checkJs --strict --noEmit --noUncheckedIndexedAccess \
-                --noImplicitReturns --noUnusedLocals --noUnusedParameters --target es2022 \
-                --module es2022 --lib es2022,dom,dom.iterable,dom.asynciterable \
-                --moduleDetection force",
+                --noImplicitReturns --noUnusedLocals --noUnusedParameters --target es2025 \
+                --module es2022 --lib es2025,dom --moduleDetection force",
         paths: JAVASCRIPT,
     },
     ScriptCheck {
         program: "oxlint",
         source: Source::Npm,
-        package: "oxlint@1.16.0",
+        package: "oxlint@1.101.0",
         flags: "--deny-warnings --deny suspicious",
         paths: JAVASCRIPT,
     },
     ScriptCheck {
         program: "ruff",
-        source: Source::CondaForge,
-        package: "ruff=0.16.9",
-        flags: "check --no-cache --isolated --line-length 100 --select E,F,I,B,UP",
+        source: Source::PyPi,
+        package: "ruff==0.17.8",
+        flags: "check --no-cache --isolated --target-version py315 --line-length 100 \
+                --select E,F,I,B,UP",
         paths: PYTHON,
     },
     ScriptCheck {
         program: "mypy",
-        source: Source::CondaForge,
-        package: "mypy=2.3.0",
-        flags: "--strict --cache-dir /dev/null",
+        source: Source::PyPi,
+        package: "mypy==2.5.0",
+        flags: "--strict --python-version 3.15 --cache-dir /dev/null",
         paths: PYTHON,
     },
 ];
 
 impl ScriptCheck {
-    /// Returns the directory into which CI installs the package.
+    /// Returns the directory into which CI installs the package. Its name has the version, so that
+    /// CI installs a newer one instead of finding the old one.
     pub(crate) fn prefix(&self, machine: &Machine) -> PathBuf {
-        match self.source {
-            Source::Npm => machine.tools_directory(),
-            Source::CondaForge => machine.tools_directory().join(self.program),
-        }
+        let name = self.package.replace(['=', '@'], "-");
+
+        machine.tools_directory().join(name)
     }
 
     /// Returns the program that CI has installed, or else the user's.
@@ -156,6 +157,7 @@ fn check_scripts(machine: &Machine) -> anyhow::Result<()> {
         let Some(program) = check.find(machine) else {
             let installer = match check.source {
                 Source::Npm => "npm install --global",
+                Source::PyPi => "pipx install",
                 Source::CondaForge => "micromamba install --channel conda-forge",
             };
             println!(

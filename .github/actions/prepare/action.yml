@@ -1,5 +1,5 @@
 name: Prepare
-description: Frees disk space, installs the toolchain, and restores what earlier runs have compiled.
+description: Frees disk space, installs the toolchains, and restores what earlier runs have compiled.
 
 inputs:
   cache:
@@ -16,6 +16,27 @@ runs:
 
     - run: rustup toolchain install
       shell: bash
+
+    # The runner's own GCC is older. Links in /usr/local/bin come first in the path.
+    - run: |
+        sudo add-apt-repository --yes ppa:ubuntu-toolchain-r/test
+        sudo apt-get install --yes g++-16
+        sudo ln --symbolic /usr/bin/gcc-16 /usr/local/bin/cc
+        sudo ln --symbolic /usr/bin/g++-16 /usr/local/bin/c++
+      shell: bash
+
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
+
+    - uses: actions/setup-go@v6
+      with:
+        go-version-file: crates/testing/integration_tests/go/go.mod
+        cache-dependency-path: crates/testing/integration_tests/go/go.sum
+
+    - uses: actions/setup-node@v6
+      with:
+        node-version-file: .node-version
 
     # With micromamba, xtask installs the optional linters and test programs.
     - uses: mamba-org/setup-micromamba@v2

@@ -46,7 +46,7 @@ class ControlPlane:
         self._tls = ssl.create_default_context(cafile=CERTIFICATE)
 
     @staticmethod
-    def start() -> "ControlPlane":
+    def start() -> ControlPlane:
         """Starts etcd and the API server, and points kubectl and helm at them."""
         DIRECTORY.mkdir()
         token = secrets.token_hex()

@@ -34,7 +34,7 @@ class Kubelet:
         self._pods_by_uid: dict[str, Pod] = {}
 
     @staticmethod
-    def start(control_plane: ControlPlane) -> "Kubelet":
+    def start(control_plane: ControlPlane) -> Kubelet:
         for number, zone in enumerate(NODE_ZONES):
             name = f"node-{number}"
             labels = {"kubernetes.io/hostname": name, ZONE_LABEL: zone}

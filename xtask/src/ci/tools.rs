@@ -124,7 +124,7 @@ fn install_from_apt(machine: &Machine, programs: &[AptProgram], tools: &mut Test
     }
 }
 
-/// Installs the programs of `lint` and `book`, as far as the machine has npm and micromamba.
+/// Installs the programs of `lint` and `book`, as far as the machine has their installers.
 pub(super) fn install_linters(machine: &Machine) {
     for check in SCRIPT_CHECKS {
         if check.find(machine).is_none() {
@@ -146,17 +146,30 @@ pub(super) fn install_linters(machine: &Machine) {
 /// Does nothing on a machine without the installer of `source`.
 fn install(source: Source, package: &str, prefix: &Path) {
     let (installer, arguments) = match source {
-        Source::Npm => ("npm", "install --silent --global"),
-        Source::CondaForge => ("micromamba", "create --quiet --yes --channel conda-forge"),
+        Source::Npm => ("npm", "install --silent --global --prefix"),
+        Source::PyPi => ("python3", "-m venv"),
+        Source::CondaForge => (
+            "micromamba",
+            "create --quiet --yes --channel conda-forge --prefix",
+        ),
     };
     if process::find_program(installer).is_none() {
         return;
     }
 
     let mut install = Command::new(installer);
-    install.args(arguments.split(' '));
-    install.arg("--prefix").arg(prefix).arg(package);
-    report(process::run(&mut install));
+    install.args(arguments.split(' ')).arg(prefix);
+
+    report(match source {
+        Source::Npm | Source::CondaForge => process::run(install.arg(package)),
+        Source::PyPi => process::run(&mut install).and_then(|()| pip_install(prefix, package)),
+    });
+}
+
+fn pip_install(environment: &Path, package: &str) -> anyhow::Result<()> {
+    let mut pip = Command::new(environment.join("bin/pip"));
+
+    process::run(pip.args(["install", "--quiet", package]))
 }
 
 fn report(installation: anyhow::Result<()>) {

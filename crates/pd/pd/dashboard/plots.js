@@ -259,8 +259,8 @@ function renderHeatMap(kind, { starts, columns }) {
   const timeAxis = times.map(([at, label]) =>
     svg("text", { x: x(at), y: bottom + PLOT.bottom - 4, "text-anchor": "middle" }, label),
   );
-  const summary = `${kind} by key range, with a peak of ${rate(max)}`;
-  const attributes = { height: bottom + PLOT.bottom, role: "img", "aria-label": summary };
+  const description = `${kind} by key range, with a peak of ${rate(max)}`;
+  const attributes = { height: bottom + PLOT.bottom, role: "img", "aria-label": description };
   const legend = html("p", "legend", html("span", "", "Peak ", html("b", "", rate(max))));
   fill(id, legend, svg("svg", attributes, ...cells, ...keys, ...timeAxis));
 }

@@ -92,7 +92,7 @@ func TestNothingFailsAndALongTransactionCommits(t *testing.T) {
 	check(t, "set", long.Set([]byte("long"), []byte("kept")))
 
 	work := counter{raw: raw, client: client}
-	for _, what := range strings.Split(os.Getenv("ORDERS"), ",") {
+	for what := range strings.SplitSeq(os.Getenv("ORDERS"), ",") {
 		done := make(chan error, 1)
 		go func() { done <- order(what) }()
 		var longest time.Duration
