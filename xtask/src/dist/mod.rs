@@ -4,6 +4,7 @@
 //! the package. The tarball holds the files of the unpacked package, without the leading "usr".
 
 mod image;
+mod libraries;
 mod notices;
 
 use std::fs;
@@ -15,6 +16,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 
 pub(crate) use self::image::{ImagePlan, image};
+use self::libraries::Libraries;
 use crate::optimize;
 use crate::process::{ask, read, run};
 use crate::setup::{self, Machine};
@@ -131,13 +133,19 @@ impl Stage {
     fn build_package(&self, machine: &Machine, contents: &Contents) -> anyhow::Result<PathBuf> {
         let cargo_deb = tools(machine)?;
         let programs = contents.provide_programs(machine)?;
+        let libraries = Libraries::of_distribution()?;
 
-        self.gather(machine, &programs)?;
-        self.package(machine, &cargo_deb, contents.fast)
+        self.gather(machine, &programs, &libraries)?;
+        self.package(machine, &cargo_deb, &libraries, contents.fast)
     }
 
     /// Puts the programs and generated files where cargo-deb looks for assets.
-    fn gather(&self, machine: &Machine, programs: &Path) -> anyhow::Result<()> {
+    fn gather(
+        &self,
+        machine: &Machine,
+        programs: &Path,
+        libraries: &Libraries,
+    ) -> anyhow::Result<()> {
         println!("dist: manual pages, completions and licences");
         let release = self.root.join("release");
         for (name, write_manual) in PROGRAMS {
@@ -147,6 +155,8 @@ impl Stage {
                 "there is no {name} in {}: build it, or omit --programs",
                 programs.display()
             );
+            libraries.ensure_sufficient(&program, &self.root.join("shlibdeps"))?;
+
             symlink(&program, release.join(name))?;
             let mut manual = Command::new(&program);
             manual.arg(write_manual).arg(release.join("manual"));
@@ -161,7 +171,13 @@ impl Stage {
         Ok(())
     }
 
-    fn package(&self, machine: &Machine, cargo_deb: &Path, fast: bool) -> anyhow::Result<PathBuf> {
+    fn package(
+        &self,
+        machine: &Machine,
+        cargo_deb: &Path,
+        libraries: &Libraries,
+        fast: bool,
+    ) -> anyhow::Result<PathBuf> {
         println!("dist: the Debian package; compressing takes a while");
         let into = self.root.join("package");
         let mut command = Command::new(cargo_deb);
@@ -183,7 +199,9 @@ impl Stage {
             })
             .current_dir(machine.repo().root())
             .env("CARGO_TARGET_DIR", &self.root);
+        libraries.prefer_in(&mut command);
         run(&mut command)?;
+
         let mut made = fs::read_dir(&into)?;
         let package = made.next().context("cargo-deb made no package")??;
         Ok(package.path())

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use test_case::test_case;
 use test_cluster::{TikvServer, binaries};
 
 /// Runs a command that must succeed, and returns its output.
@@ -75,4 +76,37 @@ async fn packages_bring_a_server_that_starts_from_its_sample_configuration() {
     tool(&["raw", "put", "k", "from a package"]);
     assert!(tool(&["raw", "get", "k"]).contains("from a package"));
     server.stop().await.unwrap();
+}
+
+#[test_case("libprivate.so.1"; "library in no package")]
+#[test_case("libm.so.6"; "newer copy of a packaged library")]
+fn program_that_needs_more_than_the_distribution_has_is_not_packaged(library: &str) {
+    if !test_tools::skip::has_programs(&["dpkg-shlibdeps"]) {
+        return;
+    }
+
+    let home = TempDir::with_prefix("tikv-packages-").unwrap();
+    let compile = |source: &str, output: &str, flags: &[&str]| {
+        fs::write(home.path().join("source.c"), source).unwrap();
+
+        let mut compiler = Command::new("cc");
+        compiler.args(["source.c", "-o", output]).args(flags);
+        printed(compiler.current_dir(&home));
+    };
+
+    let soname = format!("-Wl,-soname,{library}");
+    compile("int novel() { return 0; }", library, &["-shared", &soname]);
+
+    let caller = "int novel(); int main() { return novel(); }";
+    compile(caller, "tikv-server", &[library]);
+
+    let out = home.path().join("out");
+    let mut dist = binaries::xtask().unwrap();
+    dist.args(["dist", "--fast", "--programs"]).arg(home.path());
+    let output = dist.arg("--out").arg(&out).output().unwrap();
+
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    assert!(error.contains("tikv-server needs libraries"), "{error}");
+    assert_eq!(fs::read_dir(out).unwrap().count(), 0);
 }
