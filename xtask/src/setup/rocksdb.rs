@@ -119,6 +119,13 @@ const ITERATOR_FLAGS: &[&str] = &[
     "--param=max-inline-insns-single=400",
 ];
 
+/// This source calls an interface that an [omitted](OMITTED) part implements. GCC would guess that
+/// implementation and call it directly, so the linker could not drop it. The source is therefore a
+/// batch of its own, with [`NO_GUESSED_CALLS`].
+const SNAPSHOT_CHECKER_SOURCE: &str = "utilities/transactions/snapshot_checker.cc";
+
+const NO_GUESSED_CALLS: &[&str] = &["-fno-devirtualize-speculatively"];
+
 /// Everything that determines the compiled libraries.
 pub(super) struct Recipe {
     version: String,
@@ -179,7 +186,10 @@ impl Recipe {
         let list = sources.join("rocksdb_lib_sources.txt");
         let list = fs::read_to_string(&list)
             .with_context(|| format!("failed to read {}", list.display()))?;
-        for source in ITERATOR_SOURCES {
+        for source in ITERATOR_SOURCES
+            .into_iter()
+            .chain([SNAPSHOT_CHECKER_SOURCE])
+        {
             ensure!(
                 list.split_whitespace().any(|path| path == source),
                 "RocksDB no longer has {source}: update the list in {}",
@@ -350,11 +360,14 @@ fn batches(list: &str) -> Vec<Batch> {
         .iter()
         .partition(|path| ITERATOR_SOURCES.contains(path));
 
-    let mut batches = vec![rocksdb_batch(
-        RELEASE_LIBRARY,
-        &iterator_paths,
-        ITERATOR_FLAGS,
-    )];
+    let (checker_paths, other_paths): (Vec<&str>, Vec<&str>) = other_paths
+        .iter()
+        .partition(|path| **path == SNAPSHOT_CHECKER_SOURCE);
+
+    let mut batches = vec![
+        rocksdb_batch(RELEASE_LIBRARY, &iterator_paths, ITERATOR_FLAGS),
+        rocksdb_batch(RELEASE_LIBRARY, &checker_paths, NO_GUESSED_CALLS),
+    ];
     for paths in other_paths.chunks(BATCH_FILES) {
         batches.push(rocksdb_batch(RELEASE_LIBRARY, paths, &[]));
     }
@@ -405,6 +418,7 @@ mod tests {
     fn every_needed_source_is_in_exactly_one_batch() {
         let names = (0..100).map(|number| format!("db/{number}.cc\n"));
         let list: String = names
+            .chain([format!("{SNAPSHOT_CHECKER_SOURCE}\n")])
             .chain(["tools/a.cc db/db_iter.cc util/build_version.cc".into()])
             .collect();
         let batches = batches(&list);
@@ -420,9 +434,9 @@ mod tests {
                 sources.extend(batch.sources.iter().map(String::as_str));
             }
 
-            assert_eq!(sources.len(), 102);
+            assert_eq!(sources.len(), 103);
             assert!(sources.contains(&"rocksdb/db/99.cc"));
-            assert_eq!(sources[101], "build_version.cc");
+            assert_eq!(sources[102], "build_version.cc");
         }
     }
 
