@@ -1,6 +1,14 @@
-//! Compiles `src/abseil.cc` if the program links the system's gRPC. See `src/abseil.rs`.
+//! Prepares the C++ parts of the program: its runtime, and the settings of the system's abseil.
+
+mod cxx_runtime;
 
 fn main() {
+    cxx_runtime::link_statically();
+    compile_abseil_settings();
+}
+
+/// Compiles `src/abseil.cc` if the program links the system's gRPC. See `src/abseil.rs`.
+fn compile_abseil_settings() {
     println!("cargo::rustc-check-cfg=cfg(system_abseil)");
     println!("cargo::rerun-if-changed=src/abseil.cc");
     println!("cargo::rerun-if-env-changed=GRPCIO_SYS_USE_PKG_CONFIG");

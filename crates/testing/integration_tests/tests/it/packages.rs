@@ -53,6 +53,7 @@ async fn packages_bring_a_server_that_starts_from_its_sample_configuration() {
             .arg("Depends"),
     );
     assert!(depends.contains("libc6 (>="), "{depends}");
+    assert!(!depends.contains("libstdc++"), "{depends}");
 
     let sample = fs::read_to_string(installed.join("usr/share/tikv/tikv.toml")).unwrap();
     let mut server = TikvServer::builder()
