@@ -67,6 +67,12 @@ impl Machine {
     pub(crate) fn tool(&self, name: &str, version: &str) -> anyhow::Result<PathBuf> {
         let tools = self.tools_directory();
         let program = tools.join("bin").join(name);
+
+        // Concurrent installations share the build directory, and break each other.
+        fs::create_dir_all(&tools)?;
+        let lock = fs::File::create(tools.join("lock"))?;
+        lock.lock()?;
+
         let installed = process::ask(Command::new(&program).arg("--version"));
         if installed != Some(format!("{name} {version}")) {
             println!("setup: compiling {name}, once per machine");
