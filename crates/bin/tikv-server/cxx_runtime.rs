@@ -19,8 +19,11 @@ pub(crate) fn link_statically() {
     let out_directory = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
     let directory = Path::new(&out_directory).join("cxx_runtime");
 
+    // `fs::copy` would keep the mode of a read-only archive, and the next run could not replace it.
+    let contents = fs::read(&archive).expect("the archive is readable");
+
     fs::create_dir_all(&directory).expect("OUT_DIR is writable");
-    fs::copy(&archive, directory.join(ARCHIVE)).expect("the archive is readable");
+    fs::write(directory.join(ARCHIVE), contents).expect("OUT_DIR is writable");
 
     println!("cargo::rerun-if-changed={}", archive.display());
     println!("cargo::rustc-link-search=native={}", directory.display());
