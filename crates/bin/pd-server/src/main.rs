@@ -31,6 +31,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Keeps an idle process small, as in `tikv-server`: a jemalloc background thread returns freed
 /// memory to the OS after 2 s. Without that thread nothing is returned until the next allocation.
+/// With transparent huge pages, the kernel would fill the returned gaps again.
 // SAFETY: jemalloc declares this symbol as a weak `const char *` that the program may define, and
 // no other code defines it. jemalloc reads it as a C string at startup and never writes to it. The
 // bytes are static and NUL-terminated, and a reference to an array is a thin pointer to its first
@@ -38,8 +39,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[allow(unsafe_code, non_upper_case_globals)]
 #[cfg_attr(not(target_vendor = "apple"), unsafe(export_name = "malloc_conf"))]
 #[cfg_attr(target_vendor = "apple", unsafe(export_name = "_rjem_malloc_conf"))]
-pub static malloc_conf: &[u8; 70] =
-    b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4\0";
+pub static malloc_conf: &[u8; 80] =
+    b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4,thp:never\0";
 
 /// How long the start may continue after a stop signal.
 const START_GRACE: Duration = Duration::from_secs(3);

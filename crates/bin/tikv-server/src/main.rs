@@ -27,6 +27,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Keeps an idle process small. jemalloc is also the `malloc` of C and C++ (docs/adr/0012). Its
 /// background thread returns freed memory to the OS after 2 s, and a server with few threads needs
 /// few arenas. Heap profiling is available but inactive until requested (see `heap`).
+///
+/// It also declines transparent huge pages. The kernel would fill the gaps that jemalloc has
+/// returned, and charge them to a memory limit that the caches already take.
 // SAFETY: jemalloc declares this symbol as a weak `const char *` that the program may define, and
 // no other code defines it. jemalloc reads it as a C string at startup and never writes to it. The
 // bytes are static and NUL-terminated, and a reference to an array is a thin pointer to its first
@@ -34,8 +37,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[allow(unsafe_code, non_upper_case_globals)]
 #[cfg_attr(not(target_vendor = "apple"), unsafe(export_name = "malloc_conf"))]
 #[cfg_attr(target_vendor = "apple", unsafe(export_name = "_rjem_malloc_conf"))]
-pub static malloc_conf: &[u8; 110] =
-    b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4,\
+pub static malloc_conf: &[u8; 120] =
+    b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4,thp:never,\
 tcache:true,prof:true,prof_active:false\0";
 
 /// How long startup may continue after a stop signal.

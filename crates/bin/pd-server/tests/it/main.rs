@@ -139,3 +139,16 @@ fn invalid_flags_are_explained() {
     let text = fails(&["--log-level", "loud"]);
     assert!(text.contains("invalid log level"), "{text}");
 }
+
+#[test]
+fn allocator_declines_huge_pages() {
+    // jemalloc prints its options at the exit.
+    let mut server = command(&["--version"]);
+    server.env("MALLOC_CONF", "stats_print:true");
+
+    let options = String::from_utf8(server.output().unwrap().stderr).unwrap();
+
+    let is_declined = options.contains(r#"opt.thp: "never""#);
+    let kernel_has_none = options.contains(r#"opt.thp: "not supported""#);
+    assert!(is_declined || kernel_has_none, "{options}");
+}

@@ -136,3 +136,17 @@ fn empty_pd_endpoint_is_accepted_only_in_a_check() {
     assert_eq!(status, 1);
     assert!(stderr.contains("pd.endpoints"), "{stderr}");
 }
+
+#[test]
+fn allocator_declines_huge_pages() {
+    // jemalloc prints its options at the exit.
+    let mut server = Command::new(env!("CARGO_BIN_EXE_tikv-server"));
+    server.env("MALLOC_CONF", "stats_print:true");
+
+    let output = server.arg("--version").output().unwrap();
+    let options = String::from_utf8(output.stderr).unwrap();
+
+    let is_declined = options.contains(r#"opt.thp: "never""#);
+    let kernel_has_none = options.contains(r#"opt.thp: "not supported""#);
+    assert!(is_declined || kernel_has_none, "{options}");
+}
