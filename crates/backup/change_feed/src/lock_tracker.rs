@@ -68,6 +68,12 @@ impl LockTracker {
 
     /// Records that `key` is locked by a transaction, in place of any earlier lock.
     pub(crate) fn track(&mut self, key: &[u8], start_ts: TimeStamp) -> Result<(), End> {
+        // A heartbeat or a reader writes a lock again. Its transaction may have taken its commit
+        // timestamp by now, so it must keep its `commit_floor`.
+        if self.start_ts_by_key.get(key) == Some(&start_ts) {
+            return Ok(());
+        }
+
         self.untrack(key);
 
         if let Some(range) = self.large.get_mut(&start_ts) {
@@ -210,6 +216,23 @@ mod tests {
         tracker.untrack(b"c");
         assert_eq!(oldest(&tracker), None);
         assert_eq!(quota.used_bytes(), 0);
+    }
+
+    #[test]
+    fn lock_that_is_written_again_keeps_its_age() {
+        let (mut tracker, _quota) = tracker_within(1 << 20);
+        let start_ts = TimeStamp::new(5);
+
+        tracker.closed_ts = 4.into();
+        tracker.track(b"a", start_ts).unwrap();
+
+        tracker.closed_ts = 20.into();
+        tracker.track(b"a", start_ts).unwrap();
+
+        assert_eq!(tracker.commit_floor(start_ts), 4.into());
+
+        let old_lock = tracker.held_since_before(10.into(), &KeyRange::default());
+        assert_eq!(old_lock, Some(start_ts));
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod history;
 mod maintenance;
 mod ranges;
 mod restore;
+mod slow_commits;
 mod undo;
 
 use std::collections::BTreeMap;
