@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Access, LogBackup, Servers};
-use crate::load::{Generator, Ledger, Pace, ProblemLog, Rows, Saved, Workload};
+use crate::load::{Generator, Ledger, Pace, Problem, ProblemLog, Rows, Saved, Workload};
 use crate::monitor::Monitor;
 use crate::plan::{self, Demand, Step};
 use crate::state::{Directory, State, remove_directory};
@@ -280,10 +280,7 @@ impl Work<'_> {
                 self.workload.verify().await
             }
             Step::StopLog => log_backup.stop(self.access).await,
-            Step::LogCheck => {
-                let log = self.log().context("the run has no log")?;
-                log_backup.verify(self.access, &log).await
-            }
+            Step::LogCheck => self.check_log(log_backup).await,
             Step::FirstPeak
             | Step::Peak
             | Step::WarmUp
@@ -321,6 +318,15 @@ impl Work<'_> {
         log_backup
             .start(self.access, &log, &start_key, &end_key)
             .await
+    }
+
+    async fn check_log(&self, log_backup: &mut LogBackup) -> anyhow::Result<()> {
+        let log = self.log().context("the run has no log")?;
+
+        if let Some(gaps) = log_backup.verify(self.access, &log).await? {
+            self.workload.problems.report(Problem::LogGap, &gaps);
+        }
+        Ok(())
     }
 
     /// Takes a backup, verifies it, and frees its space.

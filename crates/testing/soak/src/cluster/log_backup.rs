@@ -12,6 +12,10 @@ use super::access::Access;
 /// How the conclusion of `tikv-ctl log verify` begins, with and without digests since the base.
 const CONCLUSION_STARTS: [&str; 2] = ["equal to the source", "compared with the source"];
 
+/// How its lines begin that name a window of restorable times, and a gap.
+const WINDOW_START: &str = "restorable: ";
+const GAP_START: &str = "range deletion or ingest ";
+
 /// What a run remembers of its log backup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -73,17 +77,18 @@ impl LogBackup {
         Ok(())
     }
 
+    /// Fails if the log is damaged. Returns a description of its gaps, if it has any.
     pub(crate) async fn verify(
         &mut self,
         access: &Access,
         destination: &str,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<String>> {
         let printed = access
             .run_for_output(&["log", "verify", destination])
             .await?;
 
         self.comparison = Some(conclusion(&printed).to_owned());
-        Ok(())
+        Ok(describe_gaps(&printed))
     }
 }
 
@@ -103,6 +108,22 @@ fn conclusion(printed: &str) -> &str {
 
     let line = printed.lines().find(is_conclusion);
     line.unwrap_or("not compared with the source")
+}
+
+/// A gap that the log has copied in time splits no window, and a lost flush names no gap.
+fn describe_gaps(printed: &str) -> Option<String> {
+    let lines_with = |start| printed.lines().filter(move |line| line.starts_with(start));
+
+    let window_count = lines_with(WINDOW_START).count();
+    let last_gap = lines_with(GAP_START).next_back();
+
+    match last_gap {
+        None if window_count == 1 => None,
+        None => Some(format!(
+            "the log backup has {window_count} restorable windows"
+        )),
+        Some(gap) => Some(format!("the log backup reports a {gap}")),
+    }
 }
 
 #[cfg(test)]
@@ -126,6 +147,20 @@ mod tests {
         assert!(log.check_own(&task("/own", "1")).is_ok());
         assert!(log.check_own(&task("/other", "1")).is_err());
         assert!(log.check_own(&task("/own", "2")).is_err());
+    }
+
+    #[test]
+    fn only_a_log_with_one_window_and_no_gap_is_complete() {
+        let window = "restorable: 1 to 5\n";
+        let gap = "range deletion or ingest at 3, from the key k\n";
+
+        assert_eq!(describe_gaps(window), None);
+
+        let of_split_log = describe_gaps(&window.repeat(2)).unwrap();
+        assert!(of_split_log.contains("2 restorable windows"));
+
+        let of_log_with_gap = describe_gaps(&[window, gap].concat()).unwrap();
+        assert!(of_log_with_gap.ends_with("from the key k"));
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub(crate) enum Problem {
     Exit,
     /// The watch has ended, or has not caught up.
     Watch,
+    /// The log backup has a gap, although the run deletes no range and ingests nothing.
+    LogGap,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -132,6 +132,11 @@ fn problem_goals(state: &State) -> Vec<Goal> {
     }
 
     goals.push(never("failures of the watch", count(Problem::Watch)));
+
+    if settings.has_log() {
+        let failures = summary(state, Step::LogCheck).and(count(Problem::LogGap));
+        goals.push(never("failures of the log check", failures));
+    }
     goals
 }
 

@@ -132,6 +132,17 @@ fn kills_for_lack_of_memory_need_a_cgroup(flags: &[&str], has_goal: bool) {
 }
 
 #[test]
+fn log_counts_as_complete_only_after_its_check() {
+    let mut state = steady_run();
+
+    state.problems.add(Problem::LogGap, String::new());
+    assert_eq!(unmet_figures(&state), [Ok(1.0)]);
+
+    state.finished.retain(|(step, _)| *step != Step::LogCheck);
+    assert_eq!(unmet_figures(&state), [Err(Unmeasured::StepPending)]);
+}
+
+#[test]
 fn only_a_finished_run_without_problems_meets_its_goals() {
     let mut state = steady_run();
     assert_eq!(verdict(&state), Verdict::Met);
