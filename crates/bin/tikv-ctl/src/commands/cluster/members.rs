@@ -9,6 +9,7 @@ use pd_health::MemberHealth;
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
+use crate::connect::pd_api::NOT_FOUND;
 use crate::connect::pd_http::{PdEndpoints, addr_of};
 use crate::connect::status::Request;
 use crate::connect::survey;
@@ -76,57 +77,65 @@ pub(crate) async fn run(op: Option<MembersOp>, target: &Target) -> anyhow::Resul
     let Some(op) = op else {
         return Ok(Output::of(&members)?);
     };
-    let (name, request, path) = match &op {
-        MembersOp::Remove { name } => {
-            members.check_removal(name)?;
-            (
-                name,
-                Request::Delete,
-                format!("members/name/{}", path_segment(name)),
-            )
-        }
-        MembersOp::Lead { name } => {
-            members.check_lead(name)?;
-            let path = format!("leader/transfer/{}", path_segment(name));
-            (name, Request::Post(None), path)
-        }
+
+    match &op {
+        MembersOp::Remove { name } => members.check_removal(name)?,
+        MembersOp::Lead { name } => members.check_lead(name)?,
+    }
+
+    apply(&op, &pd, target).await?;
+
+    Ok(Output::done(&match op {
+        MembersOp::Remove { name } => format!(
+            "{name} is no longer a PD member and can be stopped; a tikv-server that embeds it keeps \
+             its data and keeps running without it"
+        ),
+        MembersOp::Lead { name } => format!("{name} is the PD leader"),
+    }))
+}
+
+/// Sends the request for `op`, and waits until the member list shows its effect.
+async fn apply(op: &MembersOp, pd: &PdEndpoints, target: &Target) -> anyhow::Result<()> {
+    let (request, route, name) = match op {
+        MembersOp::Remove { name } => (Request::Delete, "members/name", name),
+        MembersOp::Lead { name } => (Request::Post(None), "leader/transfer", name),
     };
-    let is_done = || -> anyhow::Result<bool> {
-        let list: MemberList = pd.read("/pd/api/v1/members")?;
-        Ok(match op {
-            MembersOp::Remove { .. } => list.members.iter().all(|member| member.name != *name),
-            MembersOp::Lead { .. } => list.leader.name == *name,
-        })
+    let path = format!("/pd/api/v1/{route}/{}", path_segment(name));
+
+    let is_done = |list: MemberList| match op {
+        MembersOp::Remove { .. } => list.members.iter().all(|member| member.name != *name),
+        MembersOp::Lead { .. } => list.leader.name == *name,
     };
-    let sent = pd.send(&request, &format!("/pd/api/v1/{path}"));
-    // A leader that steps down may close the connection before it responds.
-    let mut why = match sent {
+
+    // A leader that steps down may close the connection before it responds. The next endpoint then
+    // gets the request again, and no longer finds the member that the first one has removed.
+    let mut last_error = match pd.send(&request, &path) {
         Ok(Ok(_)) => anyhow!(
             "PD does not show the change yet; see {} members",
             target.call()
         ),
-        Ok(Err(rejection)) => bail!("PD rejected the request: {rejection}"),
+        Ok(Err(rejection)) => {
+            let error = anyhow!("PD rejected the request: {rejection}");
+            if rejection.code != NOT_FOUND {
+                return Err(error);
+            }
+            error
+        }
         Err(error) => error,
     };
+
     let runtime = Runtime::system("ctl", 1).context("failed to start a thread")?;
     let began = runtime.clock.now();
+
     while runtime.clock.now() - began < target.timeout.0 {
-        match is_done() {
-            Ok(true) => {
-                return Ok(Output::done(&match op {
-                    MembersOp::Remove { .. } => format!(
-                        "{name} is no longer a PD member and can be stopped; a tikv-server that embeds it keeps its data and \
-                         keeps running without it"
-                    ),
-                    MembersOp::Lead { .. } => format!("{name} is the PD leader"),
-                }));
-            }
+        match pd.read("/pd/api/v1/members").map(is_done) {
+            Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(error) => why = error,
+            Err(error) => last_error = error,
         }
         runtime.timer.sleep(PAUSE).await;
     }
-    Err(why)
+    Err(last_error)
 }
 
 /// Fetches the member list and pings each member.
@@ -263,9 +272,12 @@ impl fmt::Display for Members {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use futures::executor::block_on;
+    use serde_json::json;
     use test_case::test_case;
 
     use super::*;
+    use crate::connect::pd_http::tests::{response, serve, target};
 
     /// Returns one member per letter. Capital letters are reachable, and the first is the leader.
     pub(crate) fn members(letters: &str) -> Members {
@@ -293,6 +305,28 @@ pub(crate) mod tests {
             checked.map_or_else(|error| error.to_string(), |()| String::new()),
             why
         );
+    }
+
+    #[test_case(NOT_FOUND, true; "succeeds if PD no longer finds the member")]
+    #[test_case(400, false; "fails with any other rejection")]
+    fn removal_that_is_repeated_after_a_lost_response(second_code: u16, is_success: bool) {
+        let removed_leader = serve(1, |_| String::new());
+
+        let new_leader = serve(2, move |request| {
+            if request.starts_with("DELETE") {
+                return response(second_code, "", "\"rejected\"");
+            }
+
+            let list = json!({"members": [{"name": "b"}], "leader": {"name": "b"}});
+            response(200, "", &list.to_string())
+        });
+
+        let target = target(&[&removed_leader, &new_leader]);
+        let pd = PdEndpoints::starting_at(&target, |_| true).unwrap();
+        let removal = MembersOp::Remove { name: "a".into() };
+
+        let result = block_on(apply(&removal, &pd, &target));
+        assert_eq!(result.is_ok(), is_success, "{result:?}");
     }
 
     #[test]
