@@ -31,6 +31,13 @@ pub fn commit_key<S: Snapshot>(
     let start_ts = txn.start_ts;
     match current_lock(txn, reader, key)? {
         Some(LockValue::Exclusive(lock)) if lock.ts == start_ts => {
+            // A late copy of a prewrite can lock a committed key again. If that lock were rejected
+            // here, GC would commit it at its `min_commit_ts`, above newer versions of the key.
+            if commit_ts < lock.min_commit_ts && has_commit_record(reader, key)? {
+                txn.unlock(key.clone(), start_ts, Some(commit_ts));
+                return Ok(CommitOutcome::AlreadyCommitted);
+            }
+
             check_min_commit_ts(reader, &lock, key, commit_ts)?;
             let outcome = put_commit_record(txn, key, &lock, commit_ts);
             txn.unlock(key.clone(), start_ts, Some(commit_ts));
@@ -129,21 +136,25 @@ fn already_committed<S: Snapshot>(
     commit_ts: TimeStamp,
     role: CommitRole,
 ) -> Result<CommitOutcome> {
-    match reader.get_txn_commit_record(key)? {
-        TxnCommitRecord::SingleRecord { write, .. } if write.write_type != WriteType::Rollback => {
-            Ok(CommitOutcome::AlreadyCommitted)
-        }
-        _ => {
-            let mvcc_info = match role {
-                CommitRole::Secondary => Some(debug_info(reader, key)?),
-                CommitRole::Unknown | CommitRole::Primary => None,
-            };
-            Err(Error::TxnLockNotFound {
-                start_ts,
-                commit_ts,
-                key: raw_key(key)?,
-                mvcc_info,
-            })
-        }
+    if has_commit_record(reader, key)? {
+        return Ok(CommitOutcome::AlreadyCommitted);
     }
+
+    let mvcc_info = match role {
+        CommitRole::Secondary => Some(debug_info(reader, key)?),
+        CommitRole::Unknown | CommitRole::Primary => None,
+    };
+    Err(Error::TxnLockNotFound {
+        start_ts,
+        commit_ts,
+        key: raw_key(key)?,
+        mvcc_info,
+    })
+}
+
+fn has_commit_record<S: Snapshot>(reader: &mut SnapshotReader<S>, key: &Key) -> Result<bool> {
+    Ok(matches!(
+        reader.get_txn_commit_record(key)?,
+        TxnCommitRecord::SingleRecord { write, .. } if write.write_type != WriteType::Rollback
+    ))
 }
