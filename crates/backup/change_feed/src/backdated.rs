@@ -42,6 +42,7 @@ pub(crate) fn below_floor(modifies: &[Modify], floor: &CommitFloor) -> Option<Ke
 
 fn is_backdated(
     request: &Request,
+    followed: &KeyRange,
     closed_ts: TimeStamp,
     floor_of: impl Fn(TimeStamp) -> TimeStamp,
 ) -> bool {
@@ -50,8 +51,9 @@ fn is_backdated(
         return false;
     }
 
-    // No feed has these keys, so its resolved timestamp passes their locks.
-    if is_encoded_reserved(put.get_key()) {
+    // The feed does not have these keys, so its resolved timestamp passes their locks.
+    let is_followed = Key::truncate_ts_for(put.get_key()).is_ok_and(|key| followed.contains(key));
+    if !is_followed || is_encoded_reserved(put.get_key()) {
         return false;
     }
 
@@ -62,23 +64,26 @@ fn is_backdated(
     })
 }
 
-/// If a command has such commits, returns the range of their keys, and the rest of the command.
+/// If a command has such commits in `followed`, returns the range of their keys, and the rest of
+/// the command.
 ///
 /// `floor_of` returns the timestamp above which a transaction must commit, at most `closed_ts`.
 pub(crate) fn split_off(
     command: &RaftCmdRequest,
+    followed: &KeyRange,
     closed_ts: TimeStamp,
     floor_of: impl Fn(TimeStamp) -> TimeStamp,
 ) -> Option<(KeyRange, RaftCmdRequest)> {
     let range_of = |request: &Request| range_of_key(request.get_put().get_key());
 
     let requests = command.get_requests().iter();
-    let backdated = requests.filter(|request| is_backdated(request, closed_ts, &floor_of));
+    let backdated =
+        requests.filter(|request| is_backdated(request, followed, closed_ts, &floor_of));
     let range = backdated.map(range_of).reduce(hull)?;
 
     let mut rest = command.clone();
     rest.requests
-        .retain(|request| !is_backdated(request, closed_ts, &floor_of));
+        .retain(|request| !is_backdated(request, followed, closed_ts, &floor_of));
     Some((range, rest))
 }
 
@@ -102,7 +107,7 @@ mod tests {
             command.mut_requests().push(request);
 
             let resolved_ts = TimeStamp::new(10);
-            split_off(&command, resolved_ts, |_| resolved_ts).is_some()
+            split_off(&command, &KeyRange::default(), resolved_ts, |_| resolved_ts).is_some()
         };
 
         assert!(is_split_off(b"key"));

@@ -189,7 +189,8 @@ impl<S: Snapshot> Subscription<S> {
         let closed_ts = self.tracker.closed_ts;
         let floor_of = |start_ts| self.resolved_ts.max(self.tracker.commit_floor(start_ts));
 
-        let (range, rest) = backdated::split_off(&applied.command, closed_ts, floor_of)?;
+        let followed = self.range.as_ref()?;
+        let (range, rest) = backdated::split_off(&applied.command, followed, closed_ts, floor_of)?;
         applied.command = rest.into();
 
         // The copy must be later than all earlier ones, which a lock elsewhere has not held back.
