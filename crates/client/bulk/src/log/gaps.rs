@@ -62,6 +62,10 @@ impl Gaps {
         Gaps { reports, copies }
     }
 
+    pub(super) fn copy_count(&self) -> usize {
+        self.copies.len()
+    }
+
     fn copies_until(&self, ts_min: u64) -> &[WholeCopy] {
         let first = self
             .copies

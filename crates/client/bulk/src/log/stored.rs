@@ -71,6 +71,8 @@ pub struct LogSummary {
     pub windows: Vec<Window>,
     /// The gaps since its first base that cost times, in ascending order.
     pub gaps: Vec<LogGap>,
+    /// The number of ranges that it has copied, each after a gap. Most of those cost no time.
+    pub copies: usize,
     /// The number of its base backups.
     pub bases: usize,
     /// The number of its flushes.
@@ -332,6 +334,7 @@ impl StoredLog {
             name: self.archive.name.clone(),
             windows,
             gaps,
+            copies: self.gaps.copy_count(),
             bases: self.catalog.bases.len(),
             flushes: self.flushes.len(),
             bytes: groups.map(|group| group.length).sum(),

@@ -219,6 +219,7 @@ impl Description {
 
         if let Some(comparison) = log.comparison {
             self.lines.push(comparison.to_string());
+            self.json["comparison"] = comparison.to_string().into();
             self.json["compared-until"] = comparison.until.to_string().into();
             self.json["compared-ranges"] = comparison.ranges.into();
         }
@@ -240,6 +241,7 @@ impl Description {
             .map(|window| json!({"from": window.from.to_string(), "to": window.to.to_string()}));
         self.json["windows"] = windows.collect();
         self.json["gaps"] = log.gaps.iter().map(|gap| gap.ts.to_string()).collect();
+        self.json["copies"] = log.copies.into();
         self.json["bases"] = log.bases.into();
         self.json["flushes"] = log.flushes.into();
         self.json["bytes"] = log.bytes.into();
