@@ -106,13 +106,19 @@ impl Source {
         objects
     }
 
-    /// Returns the ends of the restorable windows.
-    fn window_ends(&self) -> Vec<TimeStamp> {
+    /// Returns the description that `log verify` gives of the log.
+    fn verified_log(&self) -> Value {
         let output = ctl(
             &self.server.pd_endpoints(),
             &format!("--json log verify {}", self.destination),
         );
-        let log = last_document(&output.stdout).unwrap_or_else(|| panic!("{}", text(&output)));
+
+        last_document(&output.stdout).unwrap_or_else(|| panic!("{}", text(&output)))
+    }
+
+    /// Returns the ends of the restorable windows.
+    fn window_ends(&self) -> Vec<TimeStamp> {
+        let log = self.verified_log();
 
         let end_of =
             |window: &Value| TimeStamp::new(window["to"].as_str().unwrap().parse().unwrap());

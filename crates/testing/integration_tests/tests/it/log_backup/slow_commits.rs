@@ -1,11 +1,14 @@
-//! A correct client whose commit arrives long after it has taken the commit timestamp.
+//! Correct clients whose commits or prewrites arrive late.
 
-use kvproto::kvrpcpb::{CheckTxnStatusRequest, PrewriteRequest, TxnHeartBeatRequest};
+use kvproto::kvrpcpb::{
+    CheckTxnStatusRequest, CommitRequest, PrewriteRequest, PrewriteRequest_PessimisticAction,
+    TxnHeartBeatRequest,
+};
 use test_case::test_case;
 
 use super::Source;
 use crate::change_feed::commit;
-use crate::change_feed::protocol::commit_lock;
+use crate::change_feed::protocol::{commit_lock, delete_range};
 use crate::failures::eventually;
 use crate::wire::{Wire, put};
 
@@ -85,8 +88,8 @@ async fn commit_after_an_update_of_its_lock_keeps_its_time(update: LockUpdate) {
     let reader_ts = source.now().await.into_inner();
     let commit_ts = source.now().await.into_inner();
 
-    // The lock holds the checkpoint back, so that cannot show that a round has passed `commit_ts`.
-    // But several rounds lie between two flushes.
+    // The lock holds the checkpoint back, so the checkpoint cannot show that a round has passed
+    // `commit_ts`. But several rounds lie between two flushes.
     commit_and_await_flush(&source, "first").await;
     commit_and_await_flush(&source, "second").await;
 
@@ -97,4 +100,87 @@ async fn commit_after_an_update_of_its_lock_keeps_its_time(update: LockUpdate) {
 
     let restored = source.assert_restores(commit_ts.into()).await;
     assert_eq!(Vec::from_iter(restored.keys()), ["base", KEY]);
+}
+
+#[tokio::test]
+async fn commit_on_both_sides_of_a_confined_log_causes_no_copy() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST --prefix m");
+
+    let keys = [b"a".as_slice(), b"z"];
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(keys[0], &keys, start_ts, TTL_MS).await;
+
+    // These locks are outside the log, so its resolved timestamp passes the commit.
+    let commit_ts = source.now().await.into_inner();
+    commit_and_await_flush(&source, "m1").await;
+    commit_and_await_flush(&source, "m2").await;
+
+    let mut request = CommitRequest::default();
+    request.set_keys(keys.into_iter().map(Vec::from).collect());
+    request.set_start_version(start_ts);
+    request.set_commit_version(commit_ts);
+
+    let response = wire.call(request).await;
+    assert!(
+        !response.has_error() && !response.has_region_error(),
+        "{response:?}"
+    );
+
+    source.until_restorable(source.now().await).await;
+    assert_eq!(source.verified_log()["copies"], 0);
+
+    // The count can rise.
+    delete_range(&wire, ["m1", "m2"]).await;
+    source.until_restorable(source.now().await).await;
+    assert_eq!(source.verified_log()["copies"], 1);
+}
+
+/// Prewrites `key` for an async commit without a conflict check, as TiDB does for an index entry.
+/// Returns its `min_commit_ts`.
+async fn prewrite_unchecked(wire: &Wire, key: &str, start_ts: u64) -> u64 {
+    let mut request = PrewriteRequest::default();
+    request.mut_mutations().push(put(key.as_bytes(), b"old"));
+    request.set_pessimistic_actions(vec![
+        PrewriteRequest_PessimisticAction::SKIP_PESSIMISTIC_CHECK,
+    ]);
+    request.set_primary_lock(b"primary".to_vec());
+    request.set_start_version(start_ts);
+    request.set_for_update_ts(start_ts);
+    request.set_lock_ttl(TTL_MS);
+    request.set_use_async_commit(true);
+
+    let response = wire.call(request).await;
+    assert!(response.get_min_commit_ts() > start_ts, "{response:?}");
+
+    response.get_min_commit_ts()
+}
+
+#[tokio::test]
+async fn late_copy_of_a_prewrite_does_not_replace_a_newer_version() {
+    let mut source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    prewrite_unchecked(&wire, "primary", start_ts).await;
+    let commit_ts = prewrite_unchecked(&wire, KEY, start_ts).await;
+
+    commit_lock(&wire, "primary", start_ts, commit_ts).await;
+    commit_lock(&wire, KEY, start_ts, commit_ts).await;
+
+    // The store forgets its recent commits, and so accepts the prewrite again.
+    source.server.stop().await.unwrap();
+    source.server.restart().await.unwrap();
+    commit(&source.client, &[(KEY, "newer")]).await;
+
+    let wire = Wire::connect(&source.server).await;
+    assert!(prewrite_unchecked(&wire, KEY, start_ts).await > commit_ts);
+
+    assert_eq!(source.pairs().await[KEY], "newer");
+
+    let end = source.now().await;
+    source.until_restorable(end).await;
+    assert_eq!(source.assert_restores(end).await[KEY], "newer");
 }
