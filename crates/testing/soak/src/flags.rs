@@ -13,7 +13,7 @@ Ctrl-C stops the run. The same command goes on with the step that was interrupte
 
 Exit codes:
   0  all goals are met
-  1  an error, a wrong or lost value, a gap in the log, or a server that has exited by itself
+  1  an error, a wrong or lost value, a defect of the log, or a server that has exited by itself
   2  an invalid command line
   3  a goal is missed or not measured
   4  the run has stopped before its end";

@@ -279,7 +279,10 @@ impl Work<'_> {
                 self.workload.until_watch_catches_up().await;
                 self.workload.verify().await
             }
-            Step::StopLog => log_backup.stop(self.access).await,
+            Step::StopLog => {
+                let now = self.workload.client.timestamp().await?;
+                log_backup.stop(self.access, now).await
+            }
             Step::LogCheck => self.check_log(log_backup).await,
             Step::FirstPeak
             | Step::Peak
@@ -323,8 +326,8 @@ impl Work<'_> {
     async fn check_log(&self, log_backup: &mut LogBackup) -> anyhow::Result<()> {
         let log = self.log().context("the run has no log")?;
 
-        if let Some(gaps) = log_backup.verify(self.access, &log).await? {
-            self.workload.problems.report(Problem::LogGap, &gaps);
+        for defect in log_backup.find_defects(self.access, &log).await? {
+            self.workload.problems.report(Problem::LogDefect, &defect);
         }
         Ok(())
     }

@@ -5,16 +5,11 @@
 use std::fmt;
 
 use anyhow::{Context as _, ensure};
+use client::TimeStamp;
 use serde::{Deserialize, Serialize};
+use test_cluster::last_document;
 
 use super::access::Access;
-
-/// How the conclusion of `tikv-ctl log verify` begins, with and without digests since the base.
-const CONCLUSION_STARTS: [&str; 2] = ["equal to the source", "compared with the source"];
-
-/// How its lines begin that name a window of restorable times, and a gap.
-const WINDOW_START: &str = "restorable: ";
-const GAP_START: &str = "range deletion or ingest ";
 
 /// What a run remembers of its log backup.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -22,6 +17,9 @@ const GAP_START: &str = "range deletion or ingest ";
 pub(crate) struct LogBackup {
     /// `None` until the log has started.
     task: Option<LogTask>,
+    /// A time after the last write of the run, which the log must be able to restore.
+    #[serde(default)]
+    required_end: u64,
     /// Up to which time `tikv-ctl log verify` has compared the log with its source, in its words.
     pub(crate) comparison: Option<String>,
 }
@@ -33,6 +31,53 @@ struct LogTask {
     /// The destination as the cluster spells it, which may differ from the flag.
     storage: String,
     start_ts: String,
+}
+
+/// The fields of `tikv-ctl log verify` that show whether a log is complete.
+#[derive(Deserialize)]
+struct VerifiedLog {
+    windows: Vec<Window>,
+    /// The ranges that the log has copied, each after a gap.
+    copies: u64,
+    comparison: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Window {
+    to: String,
+}
+
+impl VerifiedLog {
+    /// Describes each way in which the log is incomplete.
+    fn defects(&self, required_end: u64) -> anyhow::Result<Vec<String>> {
+        let mut defects = Vec::new();
+
+        // The run deletes no range and ingests nothing. So a copy stands for commits that the log
+        // has left out, and a restore to their time would lack them.
+        if self.copies > 0 {
+            let copies = self.copies;
+            defects.push(format!(
+                "the log backup has replaced commits with {copies} copies"
+            ));
+        }
+
+        if self.windows.len() > 1 {
+            let gaps = self.windows.len() - 1;
+            defects.push(format!(
+                "the log backup has {gaps} gaps that it cannot restore"
+            ));
+        }
+
+        let last_window = self.windows.last().context("the log has no window")?;
+        let end: u64 = last_window.to.parse()?;
+        if end < required_end {
+            defects.push(format!(
+                "the log backup ends at {end}, before the run at {required_end}"
+            ));
+        }
+
+        Ok(defects)
+    }
 }
 
 impl fmt::Display for LogTask {
@@ -60,9 +105,10 @@ impl LogBackup {
     }
 
     /// Fails, and stops nothing, if the cluster's log backup is not that of this run.
-    pub(crate) async fn stop(&self, access: &Access) -> anyhow::Result<()> {
+    pub(crate) async fn stop(&mut self, access: &Access, now: TimeStamp) -> anyhow::Result<()> {
         self.check_own(&running_task(access).await?)?;
 
+        self.required_end = now.into_inner();
         access.run(&["log", "stop"]).await
     }
 
@@ -77,18 +123,28 @@ impl LogBackup {
         Ok(())
     }
 
-    /// Fails if the log is damaged. Returns a description of its gaps, if it has any.
-    pub(crate) async fn verify(
+    /// Fails if the log is damaged. Otherwise describes each way in which it is incomplete.
+    pub(crate) async fn find_defects(
         &mut self,
         access: &Access,
         destination: &str,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<Vec<String>> {
         let printed = access
-            .run_for_output(&["log", "verify", destination])
+            .run_for_output(&["--json", "log", "verify", destination])
             .await?;
 
-        self.comparison = Some(conclusion(&printed).to_owned());
-        Ok(describe_gaps(&printed))
+        let document = last_document(printed.as_bytes()).unwrap_or_default();
+        let log = VerifiedLog::deserialize(&document)
+            .with_context(|| format!("tikv-ctl log verify has described no log: {printed}"))?;
+
+        let comparison = log.comparison.as_deref();
+        self.comparison = Some(
+            comparison
+                .unwrap_or("not compared with the source")
+                .to_owned(),
+        );
+
+        log.defects(self.required_end)
     }
 }
 
@@ -99,35 +155,10 @@ async fn running_task(access: &Access) -> anyhow::Result<LogTask> {
         .with_context(|| format!("tikv-ctl log status names no log backup: {status}"))
 }
 
-fn conclusion(printed: &str) -> &str {
-    let is_conclusion = |line: &&str| {
-        CONCLUSION_STARTS
-            .iter()
-            .any(|start| line.starts_with(start))
-    };
-
-    let line = printed.lines().find(is_conclusion);
-    line.unwrap_or("not compared with the source")
-}
-
-/// A gap that the log has copied in time splits no window, and a lost flush names no gap.
-fn describe_gaps(printed: &str) -> Option<String> {
-    let lines_with = |start| printed.lines().filter(move |line| line.starts_with(start));
-
-    let window_count = lines_with(WINDOW_START).count();
-    let last_gap = lines_with(GAP_START).next_back();
-
-    match last_gap {
-        None if window_count == 1 => None,
-        None => Some(format!(
-            "the log backup has {window_count} restorable windows"
-        )),
-        Some(gap) => Some(format!("the log backup reports a {gap}")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use test_case::test_case;
+
     use super::*;
 
     fn task(storage: &str, start_ts: &str) -> LogTask {
@@ -141,7 +172,7 @@ mod tests {
     fn only_the_own_log_may_be_stopped() {
         let log = LogBackup {
             task: Some(task("/own", "1")),
-            comparison: None,
+            ..LogBackup::default()
         };
 
         assert!(log.check_own(&task("/own", "1")).is_ok());
@@ -149,25 +180,23 @@ mod tests {
         assert!(log.check_own(&task("/own", "2")).is_err());
     }
 
-    #[test]
-    fn only_a_log_with_one_window_and_no_gap_is_complete() {
-        let window = "restorable: 1 to 5\n";
-        let gap = "range deletion or ingest at 3, from the key k\n";
+    #[test_case(&["10"], 0, &[]; "complete")]
+    #[test_case(&["10"], 3, &["3 copies"]; "gaps that were copied in time")]
+    #[test_case(&["5", "10"], 0, &["1 gaps"]; "two windows")]
+    #[test_case(&["9"], 0, &["ends at 9"]; "paused before the end")]
+    fn each_defect_is_described(window_ends: &[&str], copies: u64, expected: &[&str]) {
+        let windows = window_ends.iter().map(|&end| Window { to: end.into() });
+        let log = VerifiedLog {
+            windows: windows.collect(),
+            copies,
+            comparison: None,
+        };
 
-        assert_eq!(describe_gaps(window), None);
+        let defects = log.defects(10).unwrap();
 
-        let of_split_log = describe_gaps(&window.repeat(2)).unwrap();
-        assert!(of_split_log.contains("2 restorable windows"));
-
-        let of_log_with_gap = describe_gaps(&[window, gap].concat()).unwrap();
-        assert!(of_log_with_gap.ends_with("from the key k"));
-    }
-
-    #[test]
-    fn conclusion_claims_no_more_than_the_command() {
-        let partial = "compared with the source only up to the base at 5";
-
-        assert_eq!(conclusion(&format!("verified\n{partial}\n")), partial);
-        assert_eq!(conclusion("verified\n"), "not compared with the source");
+        assert_eq!(defects.len(), expected.len(), "{defects:?}");
+        for (defect, words) in defects.iter().zip(expected) {
+            assert!(defect.contains(words), "{defect}");
+        }
     }
 }

@@ -21,8 +21,8 @@ pub(crate) enum Problem {
     Exit,
     /// The watch has ended, or has not caught up.
     Watch,
-    /// The log backup has a gap, although the run deletes no range and ingests nothing.
-    LogGap,
+    /// The log backup has left out commits, has a gap, or ends before the run.
+    LogDefect,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

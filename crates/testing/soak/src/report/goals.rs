@@ -134,9 +134,11 @@ fn problem_goals(state: &State) -> Vec<Goal> {
     goals.push(never("failures of the watch", count(Problem::Watch)));
 
     if settings.has_log() {
-        let failures = summary(state, Step::LogCheck).and(count(Problem::LogGap));
-        goals.push(never("failures of the log check", failures));
+        // The count means nothing until the log has been checked.
+        let defects = summary(state, Step::LogCheck).and(count(Problem::LogDefect));
+        goals.push(never("defects of the log backup", defects));
     }
+
     goals
 }
 

@@ -239,7 +239,7 @@ fn own_servers_pass_every_step_across_an_interrupted_replacement() {
     let report = fs::read_to_string(home.path().join("report.md")).unwrap();
     assert!(report.contains(comparison), "{report}");
     assert!(
-        report.contains("| failures of the log check | 0 |"),
+        report.contains("| defects of the log backup | 0 |"),
         "{report}"
     );
 

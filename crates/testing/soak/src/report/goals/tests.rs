@@ -135,7 +135,7 @@ fn kills_for_lack_of_memory_need_a_cgroup(flags: &[&str], has_goal: bool) {
 fn log_counts_as_complete_only_after_its_check() {
     let mut state = steady_run();
 
-    state.problems.add(Problem::LogGap, String::new());
+    state.problems.add(Problem::LogDefect, String::new());
     assert_eq!(unmet_figures(&state), [Ok(1.0)]);
 
     state.finished.retain(|(step, _)| *step != Step::LogCheck);
