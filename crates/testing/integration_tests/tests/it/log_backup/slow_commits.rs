@@ -1,7 +1,7 @@
 //! Correct clients whose commits or prewrites arrive late.
 
 use kvproto::kvrpcpb::{
-    CheckTxnStatusRequest, CommitRequest, PrewriteRequest, PrewriteRequest_PessimisticAction,
+    CheckTxnStatusRequest, PrewriteRequest, PrewriteRequest_PessimisticAction, ResolveLockRequest,
     TxnHeartBeatRequest,
 };
 use test_case::test_case;
@@ -117,10 +117,18 @@ async fn commit_on_both_sides_of_a_confined_log_causes_no_copy() {
     commit_and_await_flush(&source, "m1").await;
     commit_and_await_flush(&source, "m2").await;
 
-    let mut request = CommitRequest::default();
-    request.set_keys(keys.into_iter().map(Vec::from).collect());
-    request.set_start_version(start_ts);
-    request.set_commit_version(commit_ts);
+    // The log gets only the Raft commands that write one of its keys.
+    let logged_start_ts = source.now().await.into_inner();
+    wire.prewrite(b"m3", &[b"m3"], logged_start_ts, TTL_MS)
+        .await;
+    let logged_commit_ts = source.now().await.into_inner();
+
+    let mut request = ResolveLockRequest::default();
+    for (start_ts, commit_ts) in [(start_ts, commit_ts), (logged_start_ts, logged_commit_ts)] {
+        let transaction = request.mut_txn_infos().push_default();
+        transaction.set_txn(start_ts);
+        transaction.set_status(commit_ts);
+    }
 
     let response = wire.call(request).await;
     assert!(
