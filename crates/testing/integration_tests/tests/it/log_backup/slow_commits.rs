@@ -145,9 +145,15 @@ async fn commit_on_both_sides_of_a_confined_log_causes_no_copy() {
     assert_eq!(source.verified_log()["copies"], 1);
 }
 
-/// Prewrites `key` for an async commit without a conflict check, as TiDB does for an index entry.
-/// Returns its `min_commit_ts`.
-async fn prewrite_unchecked(wire: &Wire, key: &str, start_ts: u64) -> u64 {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    TwoPhase,
+    AsyncCommit,
+}
+
+/// Prewrites `key` without a conflict check, as TiDB does for an index entry. Returns the
+/// `min_commit_ts` of an async commit.
+async fn prewrite_unchecked(wire: &Wire, key: &str, start_ts: u64, protocol: Protocol) -> u64 {
     let mut request = PrewriteRequest::default();
     request.mut_mutations().push(put(key.as_bytes(), b"old"));
     request.set_pessimistic_actions(vec![
@@ -157,38 +163,49 @@ async fn prewrite_unchecked(wire: &Wire, key: &str, start_ts: u64) -> u64 {
     request.set_start_version(start_ts);
     request.set_for_update_ts(start_ts);
     request.set_lock_ttl(TTL_MS);
-    request.set_use_async_commit(true);
+    request.set_use_async_commit(protocol == Protocol::AsyncCommit);
 
     let response = wire.call(request).await;
-    assert!(response.get_min_commit_ts() > start_ts, "{response:?}");
+    assert!(!response.has_region_error(), "{response:?}");
+    assert_eq!(response.get_errors(), []);
 
     response.get_min_commit_ts()
 }
 
+#[test_case(Protocol::TwoPhase; "two phases")]
+#[test_case(Protocol::AsyncCommit; "async commit")]
 #[tokio::test]
-async fn late_copy_of_a_prewrite_does_not_replace_a_newer_version() {
+async fn late_copy_of_a_prewrite_changes_neither_the_key_nor_the_log(protocol: Protocol) {
     let mut source = Source::start("").await;
     let wire = Wire::connect(&source.server).await;
     source.run("log start DEST");
 
     let start_ts = source.now().await.into_inner();
-    prewrite_unchecked(&wire, "primary", start_ts).await;
-    let commit_ts = prewrite_unchecked(&wire, KEY, start_ts).await;
+    prewrite_unchecked(&wire, "primary", start_ts, protocol).await;
+    let min_commit_ts = prewrite_unchecked(&wire, KEY, start_ts, protocol).await;
 
+    let commit_ts = match protocol {
+        Protocol::TwoPhase => source.now().await.into_inner(),
+        Protocol::AsyncCommit => min_commit_ts,
+    };
     commit_lock(&wire, "primary", start_ts, commit_ts).await;
     commit_lock(&wire, KEY, start_ts, commit_ts).await;
 
     // The store forgets its recent commits, and so accepts the prewrite again.
     source.server.stop().await.unwrap();
     source.server.restart().await.unwrap();
-    commit(&source.client, &[(KEY, "newer")]).await;
+
+    let newer_ts = commit(&source.client, &[(KEY, "newer")]).await;
+    source.until_restorable(newer_ts).await;
 
     let wire = Wire::connect(&source.server).await;
-    assert!(prewrite_unchecked(&wire, KEY, start_ts).await > commit_ts);
+    prewrite_unchecked(&wire, KEY, start_ts, protocol).await;
 
     assert_eq!(source.pairs().await[KEY], "newer");
 
     let end = source.now().await;
     source.until_restorable(end).await;
+
+    assert_eq!(source.verified_log()["copies"], 0);
     assert_eq!(source.assert_restores(end).await[KEY], "newer");
 }

@@ -31,13 +31,6 @@ pub fn commit_key<S: Snapshot>(
     let start_ts = txn.start_ts;
     match current_lock(txn, reader, key)? {
         Some(LockValue::Exclusive(lock)) if lock.ts == start_ts => {
-            // A late copy of a prewrite can lock a committed key again. If that lock were rejected
-            // here, GC would commit it at its `min_commit_ts`, above newer versions of the key.
-            if commit_ts < lock.min_commit_ts && has_commit_record(reader, key)? {
-                txn.unlock(key.clone(), start_ts, Some(commit_ts));
-                return Ok(CommitOutcome::AlreadyCommitted);
-            }
-
             check_min_commit_ts(reader, &lock, key, commit_ts)?;
             let outcome = put_commit_record(txn, key, &lock, commit_ts);
             txn.unlock(key.clone(), start_ts, Some(commit_ts));
@@ -54,6 +47,30 @@ pub fn commit_key<S: Snapshot>(
         }
         _ => already_committed(reader, key, start_ts, commit_ts, role),
     }
+}
+
+/// Commits `key` for a resolver, which has found its lock and the commit of its transaction.
+///
+/// A late copy of a prewrite without a conflict check can lock a committed key again. Only that
+/// lock goes. A second commit record would hide newer versions if it had a later timestamp, and the
+/// log backup would take it for an ingest if it had the same.
+pub(in crate::txn) fn resolve_committed_key<S: Snapshot>(
+    txn: &mut MvccTxn,
+    reader: &mut SnapshotReader<S>,
+    key: &Key,
+    commit_ts: TimeStamp,
+) -> Result<CommitOutcome> {
+    let start_ts = txn.start_ts;
+
+    if has_commit_record(reader, key)?
+        && let Some(LockValue::Exclusive(lock)) = current_lock(txn, reader, key)?
+        && lock.ts == start_ts
+    {
+        txn.unlock(key.clone(), start_ts, Some(commit_ts));
+        return Ok(CommitOutcome::AlreadyCommitted);
+    }
+
+    commit_key(txn, reader, key, commit_ts, CommitRole::Unknown)
 }
 
 /// Asks the client for a timestamp from `min_commit_ts` on, if the commit of `key` would decide its

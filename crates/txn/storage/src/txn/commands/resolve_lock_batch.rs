@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto_core::kvrpcpb::{CommitRole, Context};
+use kvproto_core::kvrpcpb::Context;
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, Lock, LockValue, TimeStamp};
 
 use super::batch_rollback::rollback_unprotected;
 use crate::Result;
-use crate::txn::actions::commit::commit_key;
+use crate::txn::actions::commit::resolve_committed_key;
 use crate::txn::command::{WriteCommand, WriteContext, WriteResult};
 use crate::txn::confirmation::ts_before;
 
@@ -110,7 +110,7 @@ fn resolve<S: Snapshot>(
         }
         .into());
     }
-    match commit_key(txn, reader, key, commit_ts, CommitRole::Unknown) {
+    match resolve_committed_key(txn, reader, key, commit_ts) {
         // Another command removed the stale pessimistic lock between the two phases; there was
         // nothing to commit.
         Err(mvcc::Error::TxnLockNotFound { .. }) if lock.is_pessimistic() => Ok(()),

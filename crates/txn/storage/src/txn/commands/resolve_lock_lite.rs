@@ -3,14 +3,13 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto_core::kvrpcpb::CommitRole;
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::TimeStamp;
 
 use super::batch_rollback::rollback_unprotected;
 use super::txn_keys::TxnKeys;
 use crate::Result;
-use crate::txn::actions::commit::commit_key;
+use crate::txn::actions::commit::resolve_committed_key;
 use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::txn::confirmation::ts_before;
 
@@ -45,7 +44,7 @@ impl KeyedCommand for ResolveLockLite {
             if self.commit_ts.is_zero() {
                 rollback_unprotected(txn, reader, key, concurrency_manager)?;
             } else {
-                commit_key(txn, reader, key, self.commit_ts, CommitRole::Unknown)?;
+                resolve_committed_key(txn, reader, key, self.commit_ts)?;
             }
         }
         Ok(())
