@@ -133,7 +133,10 @@ impl LogBackup {
             .run_for_output(&["--json", "log", "verify", destination])
             .await?;
 
-        let document = last_document(printed.as_bytes()).unwrap_or_default();
+        // The progress of the command precedes its document, as plain text.
+        let document_start = printed.find('{').unwrap_or(0);
+        let document = last_document(&printed.as_bytes()[document_start..]).unwrap_or_default();
+
         let log = VerifiedLog::deserialize(&document)
             .with_context(|| format!("tikv-ctl log verify has described no log: {printed}"))?;
 
