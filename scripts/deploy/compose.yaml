@@ -6,7 +6,7 @@
 name: tikv
 
 x-server: &server
-  image: tikv-server:0.1.4
+  image: tikv-server:0.2.0
   # No registry has this image: build it with `cargo xtask image`.
   pull_policy: never
   restart: unless-stopped

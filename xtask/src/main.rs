@@ -86,7 +86,7 @@ enum Command {
     Tidy,
     /// Render the manual as a website, with mdBook.
     Book,
-    /// Check the public API against the compatibility lists, and add new items to them.
+    /// Check flags, settings, routes, RPCs and metrics against their lists, and add new ones.
     Promises {
         /// Write nothing; fail if a listed item is gone or has changed, or an item is not listed.
         #[arg(long)]

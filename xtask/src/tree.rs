@@ -104,13 +104,6 @@ pub(crate) fn split_crate_path(path: &str) -> Option<(&str, &str)> {
     in_subsystem.split_once('/')
 }
 
-/// Returns whether `path` is a Rust file of a downstream crate: a program for one release, which
-/// must never change.
-pub(crate) fn is_downstream_source(path: &str) -> bool {
-    let in_testing = path.strip_prefix(TESTING);
-    in_testing.is_some_and(|path| path.starts_with("downstream_") && path.ends_with(".rs"))
-}
-
 /// Returns whether `path` holds code that only tests run.
 pub(crate) fn is_test_code(path: &str) -> bool {
     path.ends_with("/tests.rs")

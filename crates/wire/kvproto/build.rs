@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::fs;
 
-use kvproto_codegen::internal::{Modules, Result, Schema, out_dir};
+use kvproto_codegen::{Modules, Result, Schema, out_dir};
 
 fn main() -> Result<()> {
     let schema = Schema::parse()?;

@@ -7,7 +7,7 @@ from pathlib import Path
 from commands import require, run, try_run
 
 # The name under which the chart and the Compose file look for the image.
-IMAGE = "tikv-server:0.1.4"
+IMAGE = "tikv-server:0.2.0"
 
 # Relative to the work directory.
 IMAGE_ARCHIVE = Path("image.tar")

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use proc_macro2::TokenTree;
+use quote::ToTokens;
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, Field, Fields, Item, Lit, Meta, Token, Type};
 
-use super::signature::paths;
 use crate::tree::Tree;
 
 /// Returns the commands, arguments and flags of the binary in the package `program`.
@@ -63,10 +64,7 @@ impl Collector<'_> {
     /// Adds the flags or subcommands that the type of a field or variant contributes to `line`.
     fn inner(&mut self, line: &str, of: &Type) {
         let types = self.types;
-        let names = paths(of)
-            .into_iter()
-            .filter_map(|path| path.last().cloned());
-        for name in names {
+        for name in identifiers(of) {
             match types.get(&name) {
                 Some(Item::Struct(found)) => self.fields(line, &found.fields),
                 Some(Item::Enum(found)) => self.commands(line, found),
@@ -128,7 +126,7 @@ impl Collector<'_> {
             let letters = [vec![own.unwrap_or_else(first)], options.texts(&more)].concat();
             names.extend(letters.iter().map(|letter| format!("-{letter}")));
         }
-        let of = paths(&field.ty).concat();
+        let of = identifiers(&field.ty);
         if names.is_empty() {
             *position += 1;
             let argument = format!("{line} <{position}>");
@@ -200,8 +198,22 @@ fn derives(attributes: &[Attribute], name: &str) -> bool {
     attributes
         .iter()
         .filter(|attribute| attribute.path().is_ident("derive"))
-        .flat_map(|attribute| paths(&attribute.meta))
-        .any(|path| path.last().is_some_and(|last| last == name))
+        .flat_map(|attribute| identifiers(&attribute.meta))
+        .any(|derived| derived == name)
+}
+
+/// Returns the identifiers in `tokens`, in order: `Option` and `u64` for `Option<u64>`.
+fn identifiers(tokens: impl ToTokens) -> Vec<String> {
+    let mut names = Vec::new();
+
+    for token in tokens.to_token_stream() {
+        match token {
+            TokenTree::Ident(name) => names.push(name.to_string()),
+            TokenTree::Group(group) => names.extend(identifiers(group.stream())),
+            TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+        }
+    }
+    names
 }
 
 /// Converts a snake_case or CamelCase name to kebab-case, as `clap` does.

@@ -1,20 +1,14 @@
-//! `cargo xtask promises`: checks the public interfaces against append-only compatibility lists.
+//! `cargo xtask promises`: checks the interfaces that users see against append-only lists.
 //!
-//! The interfaces are read from the sources, without a build, and compared with the lists in
-//! `docs/promises`. A listed line that the sources no longer provide is a breaking change. A line
-//! that the sources provide and no list states fails the check, so that each addition is a
-//! decision. The command never removes a promise: a removal is a manual edit, so that it shows in
+//! Flags, settings, routes, RPCs, metrics and examples are read from the sources, without a build,
+//! and compared with the lists in `docs/promises`. A listed line that the sources no longer provide
+//! is a breaking change. A line that no list states fails the check, so that each addition is a
+//! decision. The command never removes a line: a removal is a manual edit, so that it shows in
 //! review.
+//!
+//! The Rust API has no list. The tests compile and run the programs of the manual instead.
 
-mod aliases;
-mod comparison;
-mod downstream;
-mod exhaustive;
 mod flags;
-mod hidden;
-mod library;
-mod modules;
-mod signature;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +17,7 @@ use std::fs;
 use anyhow::{Context, bail};
 
 use crate::repo::Repo;
-use crate::tree::{TESTING, Tree, split_crate_path};
-use aliases::Aliases;
-use comparison::Comparison;
-use modules::Definition;
+use crate::tree::{Tree, split_crate_path};
 
 /// The directory of the lists.
 const DIRECTORY: &str = "docs/promises";
@@ -41,44 +32,13 @@ pub(crate) enum Mode {
     Check,
 }
 
-/// One line that the sources provide.
-struct Line {
-    text: String,
-    /// False if the line satisfies a listed line but is never added to a list.
-    listable: bool,
-    /// The crate that declares the signature. Unqualified type names refer to it.
-    origin: Option<String>,
-    /// For a field, variant, method or trait implementation: its item, and the text that follows
-    /// the item's path. Both are the same under every public path of the item.
-    member: Option<(Definition, String)>,
-}
-
-impl Line {
-    fn new(text: String) -> Line {
-        Line {
-            text,
-            listable: true,
-            origin: None,
-            member: None,
-        }
-    }
-}
-
-/// The interfaces that the sources provide.
-#[derive(Default)]
-struct Provided {
-    /// The lines of each list, by the list's name.
-    lines: BTreeMap<String, Vec<Line>>,
-    aliases: Aliases,
-}
-
 /// Compares the sources with the compatibility lists. Writes nothing if it fails.
 pub(crate) fn promises(repo: &Repo, mode: Mode) -> anyhow::Result<()> {
     let tree = Tree::read(repo)?;
     let listed = read_lists(&tree);
-    let comparison = Comparison::of(&listed, &provided(&tree)?);
+    let provided = read_interfaces(&tree)?;
 
-    let problems = comparison.problems(mode);
+    let problems = problems(&listed, &provided, mode);
     for problem in &problems {
         println!("{problem}");
     }
@@ -87,22 +47,52 @@ pub(crate) fn promises(repo: &Repo, mode: Mode) -> anyhow::Result<()> {
         bail!("promises: {count} problems; see {DIRECTORY}/README.md");
     }
 
-    if mode == Mode::Add {
-        for (list, lines) in comparison.updated_lists(&listed) {
-            write_list(repo, &list, &lines)?;
+    // Every listed line is provided, so a list that differs has only grown.
+    for (list, lines) in &provided {
+        if listed.get(list) != Some(lines) {
+            write_list(repo, list, lines)?;
         }
     }
 
-    let held = line_count(&listed);
-    match line_count(&comparison.new) {
+    let held = listed.values().map(BTreeSet::len).sum::<usize>();
+    match difference(&provided, &listed).len() {
         0 => println!("promises: {held} held"),
         added => println!("promises: {held} held, {added} added"),
     }
     Ok(())
 }
 
-fn line_count(lists: &Lists) -> usize {
-    lists.values().map(BTreeSet::len).sum()
+/// Returns one message for each difference that fails the command in `mode`.
+fn problems(listed: &Lists, provided: &Lists, mode: Mode) -> Vec<String> {
+    let broken = difference(listed, provided);
+
+    // A changed interface also has a new line. Advice to list that line would be wrong.
+    let (lines, explanation) = match mode {
+        Mode::Check if broken.is_empty() => (
+            difference(provided, listed),
+            "is not listed: list it with `cargo xtask promises`",
+        ),
+        _ => (broken, "is gone, or has changed"),
+    };
+
+    lines
+        .into_iter()
+        .map(|line| format!("{line}\n    {explanation}"))
+        .collect()
+}
+
+/// Returns the lines of `left` that `right` lacks, each after the path of its list.
+fn difference(left: &Lists, right: &Lists) -> Vec<String> {
+    let mut missing = Vec::new();
+
+    for (list, lines) in left {
+        for line in lines {
+            if !right.get(list).is_some_and(|other| other.contains(line)) {
+                missing.push(format!("{}: {line}", list_path(list)));
+            }
+        }
+    }
+    missing
 }
 
 /// Returns the path of a list from the root of the repository.
@@ -121,64 +111,31 @@ fn write_list(repo: &Repo, list: &str, lines: &BTreeSet<String>) -> anyhow::Resu
 }
 
 /// Reads all interfaces from the sources.
-fn provided(tree: &Tree) -> anyhow::Result<Provided> {
-    let document = |name: &str| tree.get(name).unwrap_or_default();
-    let mut provided = libraries(tree)?;
-    let mut add = |name: &str, lines: BTreeSet<String>| {
-        let list = provided.lines.entry(name.to_owned()).or_default();
-        list.extend(lines.into_iter().map(Line::new));
+fn read_interfaces(tree: &Tree) -> anyhow::Result<Lists> {
+    let reference = |page: &str| {
+        tree.get(&format!("docs/reference/{page}.md"))
+            .unwrap_or_default()
     };
+
+    let mut lists = Lists::new();
+    let mut add = |list: &str, lines: BTreeSet<String>| {
+        lists.entry(list.to_owned()).or_default().extend(lines);
+    };
+
     for program in ["tikv-server", "pd-server", "tikv-ctl"] {
         add("flags", flags::accepted(tree, program)?);
     }
-    add(
-        "settings",
-        tables::settings(document("docs/reference/config.md")),
-    );
-    add("settings", tables::listed_settings(tree, "pd-server")?);
-    add(
-        "metrics",
-        tables::metrics(document("docs/reference/metrics.md")),
-    );
-    add(
-        "rpcs",
-        tables::rpcs(document("docs/reference/rpc-coverage.md")),
-    );
-    add("http", tables::routes(tree, "server"));
-    add("http", tables::routes(tree, "pd"));
-    add("http", tables::routes(tree, "http_api"));
-    add("examples", examples(tree));
-    Ok(provided)
-}
-
-/// Reads the API of the libraries, their hidden items, and the checksums of the downstream crates.
-/// The lists of test crates are checked but never extended.
-fn libraries(tree: &Tree) -> anyhow::Result<Provided> {
-    let api = library::api(tree)?;
-    let is_test_crate = |name: &str| tree.exists(&format!("{TESTING}{name}"));
-    let mut lists = BTreeMap::new();
-
-    for (name, mut lines) in api.lines {
-        if is_test_crate(&name) {
-            lines.iter_mut().for_each(|line| line.listable = false);
-        }
-        lists.insert(format!("crates/{name}"), lines);
+    for package in ["server", "pd", "http_api"] {
+        add("http", tables::routes(tree, package));
     }
 
-    let of_product = api
-        .hidden
-        .into_iter()
-        .filter(|(name, _)| !is_test_crate(name));
-    let hidden_items = of_product.flat_map(|(_, lines)| lines);
-    lists.insert(hidden::LIST.to_owned(), hidden_items.collect());
+    add("settings", tables::settings(reference("config")));
+    add("settings", tables::listed_settings(tree, "pd-server")?);
+    add("metrics", tables::metrics(reference("metrics")));
+    add("rpcs", tables::rpcs(reference("rpc-coverage")));
+    add("examples", examples(tree));
 
-    let checksums = downstream::checksums(tree).into_iter().map(Line::new);
-    lists.insert(downstream::LIST.to_owned(), checksums.collect());
-
-    Ok(Provided {
-        lines: lists,
-        aliases: api.aliases,
-    })
+    Ok(lists)
 }
 
 /// Returns the package and the name of each example that `cargo run --example` can start.
@@ -207,4 +164,35 @@ fn read_lists(tree: &Tree) -> Lists {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    fn flags(lines: &[&str]) -> Lists {
+        let lines = lines.iter().map(|line| (*line).to_owned());
+
+        Lists::from([("flags".to_owned(), lines.collect())])
+    }
+
+    #[test]
+    fn unlisted_line_fails_only_the_check() {
+        let listed = flags(&["tool --a: value"]);
+        let provided = flags(&["tool --a: value", "tool --b: switch"]);
+
+        let expected = "docs/promises/flags.txt: tool --b: switch\n    \
+                        is not listed: list it with `cargo xtask promises`";
+        assert_eq!(problems(&listed, &provided, Mode::Check), [expected]);
+        assert_eq!(problems(&listed, &provided, Mode::Add), [""; 0]);
+        assert_eq!(problems(&provided, &provided, Mode::Check), [""; 0]);
+    }
+
+    #[test]
+    fn changed_or_missing_line_fails_in_both_modes() {
+        let listed = flags(&["tool --a: value"]);
+        let expected = "docs/promises/flags.txt: tool --a: value\n    is gone, or has changed";
+
+        for provided in [flags(&["tool --a: switch"]), Lists::new()] {
+            assert_eq!(problems(&listed, &provided, Mode::Check), [expected]);
+            assert_eq!(problems(&listed, &provided, Mode::Add), [expected]);
+        }
+    }
+}

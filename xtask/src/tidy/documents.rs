@@ -9,7 +9,7 @@ use super::layers::WITHIN;
 use crate::tree::{Tree, split_subsystem};
 use crate::{book, markdown};
 
-const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
+pub(super) const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
 
 pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
     let mut findings = code_map(tree.get(ARCHITECTURE).unwrap_or_default(), graph);

@@ -18,13 +18,14 @@ mod removals;
 mod routers;
 mod sizes;
 mod sources;
+mod subsystems;
 mod text;
 mod width;
 
 use anyhow::bail;
 
 use crate::repo::Repo;
-use crate::tree::{Tree, is_downstream_source};
+use crate::tree::Tree;
 use crate::workspace::Workspace;
 use graph::Graph;
 
@@ -44,6 +45,7 @@ impl Finding {
     }
 
     /// Returns the place without its line number.
+    #[cfg(test)]
     fn path(&self) -> &str {
         self.place.split(':').next().unwrap_or_default()
     }
@@ -82,6 +84,7 @@ fn check(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(layers::check(graph));
+    findings.extend(subsystems::check(tree, graph));
     findings.extend(absences::check(graph));
     findings.extend(features::check(workspace));
     findings.extend(properties::check(tree));
@@ -96,29 +99,7 @@ fn check(
     findings.extend(references::check(tree, &files));
     findings.extend(width::check(&files));
 
-    // `promises` forbids edits of a downstream crate, so no rule may demand one.
-    findings.retain(|finding| !is_downstream_source(finding.path()));
-
     findings.sort();
     findings.dedup();
     findings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns whether a rule reports a file without a header at `path`.
-    fn is_reported(path: &str) -> bool {
-        let tree = Tree::of(&[(path, "fn run() {}\n")]);
-
-        let findings = check(&tree, &Graph::default(), &Workspace::of(&[]), None);
-        findings.iter().any(|finding| finding.path() == path)
-    }
-
-    #[test]
-    fn sources_of_a_downstream_crate_are_exempt() {
-        assert!(is_reported("crates/testing/fixture/src/lib.rs"));
-        assert!(!is_reported("crates/testing/downstream_1/src/lib.rs"));
-    }
 }

@@ -16,7 +16,7 @@ const ALLOWED: [&str; 7] = [
     "crates/engine/engine_traits/src/conformance/",
     "crates/testing/",
     // Their files are not among a server's data.
-    "crates/client/bulk/src/import/sort.rs",
+    "crates/backup/bulk/src/import/sort.rs",
     "crates/backup/external_storage/src/local.rs",
     "crates/base/logger/src/rotate.rs",
     "crates/bin/tikv-ctl/src/commands/cluster/playground/secure.rs",
@@ -36,7 +36,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             let mut words = line.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
 
             if let Some(word) = words.find(|word| BANNED.contains(word)) {
-                let message = format!("{word}: use data_files::internal::Obsolete");
+                let message = format!("{word}: use data_files::Obsolete");
                 findings.push(Finding::new(format!("{path}:{line_number}"), message));
             }
         }

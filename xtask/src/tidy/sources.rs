@@ -19,6 +19,12 @@ const BANNED: &[(&str, &str)] = &[
         "#[should_panic",
         "catch the panic and assert on it, or test the checked condition",
     ),
+    ("#[deprecated", "rename the item, and change its callers"),
+    ("#[doc(hidden)]", "document the item, or make it private"),
+    (
+        "mod internal",
+        "export the items from the root of the crate",
+    ),
 ];
 
 /// File and directory names that do not describe their contents.

@@ -26,8 +26,6 @@ pub(super) struct File<'t> {
     pub(super) text: &'t str,
     /// Covers `text` in order. A Markdown page is one comment.
     pub(super) regions: Vec<(Kind, Range<usize>)>,
-    /// The byte range of each `#[deprecated]` item, from the attribute to the end of the item.
-    pub(super) deprecated: Vec<Range<usize>>,
 }
 
 /// One line of a comment or of a Markdown page, outside code fences.
@@ -54,26 +52,15 @@ impl<'t> File<'t> {
             Some("rs" | "proto" | "go") => regions(text),
             _ => hash_comments(text),
         };
-        let mut file = File {
+        File {
             path,
             text,
             regions,
-            deprecated: Vec::new(),
-        };
-        if path.ends_with(".rs") {
-            let attributes = text.match_indices("#[deprecated").map(|(at, _)| at);
-            let attributes = attributes.filter(|at| file.kind_at(*at) == Kind::Code);
-            file.deprecated = attributes.map(|at| at..file.item_end(at)).collect();
         }
-        file
     }
 
     pub(super) fn is_markdown(&self) -> bool {
         self.path.ends_with(".md")
-    }
-
-    pub(super) fn is_deprecated(&self, offset: usize) -> bool {
-        self.deprecated.iter().any(|item| item.contains(&offset))
     }
 
     pub(super) fn kind_at(&self, offset: usize) -> Kind {
@@ -93,22 +80,6 @@ impl<'t> File<'t> {
     pub(super) fn line_at(&self, offset: usize) -> &'t str {
         let start = self.text[..offset].rfind('\n').map_or(0, |at| at + 1);
         self.text[start..].lines().next().unwrap_or_default()
-    }
-
-    /// Returns the offset of the `;` or `}` that ends the item at `start`.
-    fn item_end(&self, start: usize) -> usize {
-        let mut depth = 0;
-        for (at, byte) in self.text.bytes().enumerate().skip(start) {
-            match byte {
-                _ if self.kind_at(at) != Kind::Code => {}
-                b'(' | b'[' | b'{' => depth += 1,
-                b'}' if depth <= 1 => return at,
-                b')' | b']' | b'}' => depth -= 1,
-                b';' if depth == 0 => return at,
-                _ => {}
-            }
-        }
-        self.text.len()
     }
 
     /// Returns the prose of the file, line by line.
@@ -211,15 +182,5 @@ mod tests {
         assert_eq!(spans("x.rs", rust), ["a", "d\n// e", "f"]);
         assert_eq!(spans("x.toml", "a = \"`b`\"\n  # `c`\n"), ["c"]);
         assert_eq!(spans("x.md", "stray `\n\n# `a`\n"), ["a"]);
-    }
-
-    #[test]
-    fn deprecated_range_ends_with_the_item() {
-        let text = "#[deprecated(note = \";\")]\nfn a(_: [u8; 1]) { { b(); } }\nfn c() {}\n\
-                    #[deprecated]\nuse d as e;\n// #[deprecated]\nfn f() {}\n";
-        let file = File::new("x.rs", text);
-        let found =
-            ["a(", "b(", "c(", "e;", "f("].map(|name| file.is_deprecated(text.find(name).unwrap()));
-        assert_eq!(found, [true, true, false, true, false]);
     }
 }

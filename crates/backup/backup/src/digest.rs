@@ -6,10 +6,10 @@
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 
-use cluster_control::internal::{Contents, DigestRequest};
+use cluster_control::{Contents, DigestRequest};
 use kv::Snapshot;
 use mvcc::{Direction, IsolationLevel, PointGetter, ReadView, Row, Scanner, Stop};
-use txn_types::internal::reserved::is_reserved;
+use txn_types::reserved::is_reserved;
 use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::error::Result;

@@ -1,8 +1,7 @@
 //! The errors of a backup, grouped by how the client reacts.
 
-use kvproto::brpb;
-use kvproto::errorpb;
 use kvproto::kvrpcpb::LockInfo;
+use kvproto::{brpb, errorpb};
 
 /// BR gives up only when a store has sent this many errors in one round. It repeats for ever
 /// otherwise, also after a gRPC error.
@@ -92,7 +91,7 @@ impl From<external_storage::Error> for Error {
     fn from(error: external_storage::Error) -> Error {
         let message = error.to_string();
 
-        match external_storage::internal::is_unavailable(&message) {
+        match external_storage::is_unavailable(&message) {
             true => Error::StorageUnavailable(message),
             false => Error::Failed(message),
         }

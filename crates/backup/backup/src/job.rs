@@ -4,20 +4,17 @@ use std::time::Duration;
 
 use api_version::ApiVersion;
 use cluster_control::extension::Extension as _;
-use cluster_control::internal::{DigestRequest, PartDigests};
 use cluster_control::transfer::Frame;
+use cluster_control::{DigestRequest, PartDigests};
 use concurrency_manager::KeySpan;
 use engine_traits::{Cf, Compression, KvEngine};
-use external_storage::internal::Opener;
-use external_storage::{Cipher, IV_BYTES, RateLimiter, sha256};
+use external_storage::{Cipher, IV_BYTES, Opener, RateLimiter, sha256};
 use kv::{Engine as _, Snapshot, SnapshotContext};
 use kvproto::brpb::{BackupRequest, BackupResponse, CompressionType, File};
-use pd_client::PdClient as _;
-use pd_client::internal::{GcScope, set_gc_barrier};
+use pd_client::{GcScope, PdClient as _, set_gc_barrier};
 use raftkv::Replica;
 use runtime::Instant;
-use txn_types::internal::first_key_from;
-use txn_types::{KeyRange, TsSet};
+use txn_types::{KeyRange, TsSet, first_key_from};
 
 use crate::digest::{Copied, TxnDigest};
 use crate::error::{Error, Result};
@@ -143,7 +140,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
                     .then(|| storages.open_for_client(&store.policy, backend))
                     .transpose()?,
                 limiter: RateLimiter::new(runtime),
-                data_files: raftstore::internal::data_files_of(&store.temp).clone(),
+                data_files: raftstore::data_files_of(&store.temp).clone(),
             },
             store,
             request,

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cluster_control::transfer::Frame;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use external_storage::{Cipher, ExternalStorage, RateLimiter, Sha256, read_chunk};
 use futures::SinkExt as _;
 use grpcio::{RpcStatus, ServerStreamingSink, WriteFlags};

@@ -1,6 +1,6 @@
 //! One part of a backup: a temporary SST and a checksum for each column family.
 
-use cluster_control::internal::Contents;
+use cluster_control::Contents;
 use engine_traits::{Cf, Compression, FileWriter, KvEngine};
 use kvproto::brpb::File;
 use raftstore::{StagedSsts, TempFile};

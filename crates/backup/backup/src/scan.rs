@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 
 use api_version::{ApiV2, ApiVersion, KvFormat as _, RawValue};
-use cluster_control::internal::{Contents, DigestRequest};
+use cluster_control::{Contents, DigestRequest};
 use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
-use mvcc::internal::POINTER_DISTANCE_MIN;
-use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
-use txn_types::internal::reserved::is_encoded_reserved;
+use mvcc::{IsolationLevel, POINTER_DISTANCE_MIN, ReplicaRead, check_lock_conflict};
+use txn_types::reserved::is_encoded_reserved;
 use txn_types::{
     Key, KeyRange, LastChange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType,
 };

@@ -3,24 +3,21 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use access::internal::{Denial, KeyKind, Role};
+use access::{Denial, KeyKind, Role};
 use api_version::ApiVersion;
 use cluster_control::transfer::{Frame, PULL};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
-use external_storage::Policy;
-use external_storage::internal::Opener;
-use futures::future::BoxFuture;
-use futures::future::select;
+use external_storage::{Opener, Policy};
+use futures::future::{BoxFuture, select};
 use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
 use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
 use pd_client::RpcClient;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use resource_control::BackgroundLimits;
-use runtime::internal::Priority;
-use runtime::{Runtime, Shutdown};
-use security::internal::{Caller, Gate, Rejection};
+use runtime::{Priority, Runtime, Shutdown};
+use security::{Caller, Gate, Rejection};
 
 use crate::error::{Error, Result};
 use crate::job::{Job, has_storage, ranges_of};
@@ -83,7 +80,6 @@ impl<E: KvEngine> BackupService<E> {
     }
 
     /// Stops waiting for an unavailable storage when `shutdown` is triggered.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_shutdown(mut self, shutdown: Shutdown) -> Self {
         self.storages = Opener::of_store(&self.parts.runtime, Some(shutdown));
@@ -91,7 +87,6 @@ impl<E: KvEngine> BackupService<E> {
     }
 
     /// Checks the ranges and the storage of each request against the caller's role.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_gate(mut self, gate: Gate) -> Self {
         self.gate = gate;

@@ -1,9 +1,10 @@
 //! The errors that end a subscription, in the terms of `cdcpb`.
 
-use change_feed::internal::{End, Gap};
-use client::internal::FeedFailure;
+use change_feed::End;
+use client::FeedFailure;
+use cluster_control::gap_records::Gap;
 use kvproto::cdcpb;
-use raftkv::internal::Unobservable;
+use raftkv::Unobservable;
 
 /// Makes a client look its regions up again. It also confirms a deregistration.
 pub(crate) fn region_not_found(region_id: u64) -> cdcpb::Error {

@@ -8,10 +8,6 @@ mod service;
 mod session;
 mod stream;
 
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::service::ChangeDataService;
-    pub use crate::session::StreamOptions;
-    pub use crate::stream::{StreamError, serve_stream};
-}
+pub use service::ChangeDataService;
+pub use session::StreamOptions;
+pub use stream::{StreamError, serve_stream};

@@ -12,9 +12,7 @@
 use std::collections::HashMap;
 
 use api_version::{ApiV2, KvFormat as _};
-use change_feed::internal::{
-    End, KeyKinds, Mutation, OldVersion, Scanned, is_one_pc, puts_and_deletes,
-};
+use change_feed::{End, KeyKinds, Mutation, OldVersion, Scanned, is_one_pc, puts_and_deletes};
 use engine_traits::Cf;
 use kvproto::cdcpb::{Event_LogType as LogType, Event_Row, Event_Row_OpType as OpType};
 use kvproto::raft_cmdpb::RaftCmdRequest;

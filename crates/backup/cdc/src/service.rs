@@ -3,9 +3,9 @@
 use std::future::ready;
 use std::pin::pin;
 
-use access::internal::{KeyKind, Role};
-use change_feed::internal::Hub;
-use client::internal::{FEATURES_HEADER, MULTIPLEXING_FEATURE, WatchHeaders};
+use access::{KeyKind, Role};
+use change_feed::Hub;
+use client::{FEATURES_HEADER, MULTIPLEXING_FEATURE, WatchHeaders};
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
@@ -17,7 +17,7 @@ use kvproto::cdcpb::{
     create_change_data,
 };
 use runtime::Shutdown;
-use security::internal::{Caller, Gate, Rejection};
+use security::{Caller, Gate, Rejection};
 use yatp::{Pool, TaskOptions};
 
 use crate::session::{StreamOptions, user_key_range};

@@ -8,16 +8,15 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use change_feed::internal::{
+use change_feed::{
     End, Event, Gaps, Hub, KeyKinds, OldValues, OldVersion, Request, Subscriber, SubscriptionId,
 };
-use client::internal::{WatchHeaders, set_old_value};
-use cluster_control::internal::feeds::FeedKind;
+use client::{WatchHeaders, set_old_value};
+use cluster_control::feeds::FeedKind;
 use engine_traits::KvEngine;
 use kvproto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest, ChangeDataRequest_KvAPI as KvApi};
 use semver::Version;
-use txn_types::internal::first_key_from;
-use txn_types::{Key, KeyRange, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp, first_key_from};
 
 use crate::errors;
 use crate::resolved::{self, Mark};

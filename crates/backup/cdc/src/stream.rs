@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use change_feed::internal::Hub;
+use change_feed::Hub;
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use futures::{FutureExt as _, Sink, SinkExt as _, Stream, StreamExt as _};

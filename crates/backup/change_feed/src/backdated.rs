@@ -4,14 +4,13 @@
 //! their keys as after an ingest. A paused log or a new leader would not see a commit below the
 //! global checkpoint. So the store records that one in PD as a gap, unless it can reject it.
 
-use cluster_control::internal::gap_records::whole_keys;
-use concurrency_manager::internal::CommitFloor;
+use cluster_control::gap_records::whole_keys;
+use concurrency_manager::CommitFloor;
 use engine_traits::Cf;
 use kv::Modify;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
-use txn_types::internal::hull;
-use txn_types::internal::reserved::is_encoded_reserved;
-use txn_types::{Key, KeyRange, TimeStamp, Write};
+use txn_types::reserved::is_encoded_reserved;
+use txn_types::{Key, KeyRange, TimeStamp, Write, hull};
 
 /// A rollback writes an old record again, with a GC fence.
 fn is_new_data(write: &Write) -> bool {
@@ -89,8 +88,7 @@ pub(crate) fn split_off(
 
 #[cfg(test)]
 mod tests {
-    use txn_types::WriteType;
-    use txn_types::internal::reserved;
+    use txn_types::{WriteType, reserved};
 
     use super::*;
 

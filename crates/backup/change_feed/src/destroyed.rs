@@ -9,7 +9,7 @@
 //! - A watch looks for the old leader's gap in the gap log, in each round. Otherwise every move of
 //!   the leader would reset it.
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use txn_types::{KeyRange, TimeStamp};
 
 /// By then the sender has timed out. It repeats a failed request on all stores.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use concurrency_manager::BelowSafePoint;
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
-use raftkv::internal::Unobservable;
-use txn_types::internal::reserved::is_encoded_reserved;
+use raftkv::Unobservable;
+use txn_types::reserved::is_encoded_reserved;
 use txn_types::{KeyRange, Lock, TimeStamp, Write};
 
 /// The flag in a command's header that marks a commit without earlier locks.

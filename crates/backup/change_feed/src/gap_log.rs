@@ -8,14 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::internal::gap_records::{self, Gap};
-use cluster_control::internal::tso_pauses::{self, TsoPauses};
+use cluster_control::gap_records::Gap;
+use cluster_control::tso_pauses::TsoPauses;
+use cluster_control::{gap_records, tso_pauses};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pd_client::internal::{meta_delete, meta_put, meta_scan};
-use pd_client::{PdClient, Result, RpcClient};
-use txn_types::internal::hull;
-use txn_types::{KeyRange, TimeStamp};
+use pd_client::{PdClient, Result, RpcClient, meta_delete, meta_put, meta_scan};
+use txn_types::{KeyRange, TimeStamp, hull};
 
 /// Beyond this many records, stores merge them down to half as many.
 const RECORDS_MAX: usize = 512;

@@ -18,9 +18,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::internal::gap_records::{Gap, whole_keys};
-use cluster_control::internal::tso_pauses::TsoPauses;
-use concurrency_manager::internal::commit_floor;
+use cluster_control::gap_records::{Gap, whole_keys};
+use cluster_control::tso_pauses::TsoPauses;
 use concurrency_manager::{ConcurrencyManager, SafePoint};
 use engine_traits::Cf;
 use fail::fail_point;
@@ -29,7 +28,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use kv::{Modify, region_error};
 use parking_lot::Mutex;
-use raftkv::internal::{Announcement, GapAnnouncer, GapCause};
+use raftkv::{Announcement, GapAnnouncer, GapCause};
 use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -363,7 +362,7 @@ impl GapAnnouncer for StoreGaps {
     }
 
     fn backdated_keys(&self, modifies: &[Modify]) -> Option<KeyRange> {
-        backdated::below_floor(modifies, commit_floor(&self.concurrency))
+        backdated::below_floor(modifies, self.concurrency.commit_floor())
     }
 
     fn announce(

@@ -4,16 +4,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::internal::feeds::{FeedKind, FeedStatus};
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::feeds::{FeedKind, FeedStatus};
+use cluster_control::gap_records::Gap;
 use concurrency_manager::ConcurrencyManager;
-use concurrency_manager::internal::commit_floor;
 use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
 use pd_client::PdClient;
-use raftkv::RaftEngine;
-use raftkv::internal::set_gap_announcer;
+use raftkv::{RaftEngine, set_gap_announcer};
 use runtime::{Instant, JoinHandle, Runtime};
 use storage::CausalTs;
 use txn_types::{KeyRange, TimeStamp};
@@ -154,7 +152,10 @@ impl<E: KvEngine> Hub<E> {
 
     /// Rejects the further commits in encoded `ranges` up to `checkpoint`, and no others.
     pub fn set_commit_floor(&self, checkpoint: TimeStamp, ranges: &[KeyRange]) {
-        commit_floor(&self.parts().concurrency).set(checkpoint, ranges);
+        self.parts()
+            .concurrency
+            .commit_floor()
+            .set(checkpoint, ranges);
     }
 
     /// Returns the consumers that have subscriptions, the slowest first, and updates the metrics.

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
 use parking_lot::Mutex;
-use raftkv::internal::{RegionListener, Unobservable};
+use raftkv::{RegionListener, Unobservable};
 use txn_types::KeyRange;
 
 use crate::event::{SubscriptionId, deletes_locks_in, puts_and_deletes};

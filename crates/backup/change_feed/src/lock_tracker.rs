@@ -9,8 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use txn_types::internal::hull;
-use txn_types::{KeyRange, Lock, LockType, LockValue, TimeStamp};
+use txn_types::{KeyRange, Lock, LockType, LockValue, TimeStamp, hull};
 
 use crate::event::End;
 use crate::memory::{Account, Charge};

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use cluster_control::internal::feeds::{FeedKind, FeedStatus};
+use cluster_control::feeds::{FeedKind, FeedStatus};
 use prometheus::core::Collector;
 use prometheus::{IntGauge, register_int_gauge};
 

@@ -6,10 +6,9 @@
 
 use std::collections::VecDeque;
 
-use engine_traits::internal::{EngineRange, NewerEntries};
-use engine_traits::{Cf, ReadOptions, Snapshot};
-use mvcc::internal::POINTER_DISTANCE_MIN;
-use txn_types::internal::reserved::is_encoded_reserved;
+use engine_traits::{Cf, EngineRange, NewerEntries, ReadOptions, Snapshot};
+use mvcc::POINTER_DISTANCE_MIN;
+use txn_types::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, LastChange, LockType, TimeStamp, Write, WriteType};
 
 use crate::event::{End, KeyKinds, RangeRead, ReadPurpose, Request, Scanned};

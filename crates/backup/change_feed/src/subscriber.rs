@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster_control::internal::feeds::{FeedStatus, HoldingLock};
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::feeds::{FeedStatus, HoldingLock};
+use cluster_control::gap_records::Gap;
 use engine_traits::KvEngine;
 use fail::fail_point;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
+use raftkv::{Unobservable, confirm_leader, observe, read_observed};
 use runtime::{Instant, JoinHandle, Sleep};
 use txn_types::{Key, KeyRange, TimeStamp};
 

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use concurrency_manager::{KeySpan, SafePoint};
 use engine_traits::{Cf, KvEngine, Snapshot};
 use fail::fail_point;
-use raftkv::RaftEngine;
-use raftkv::internal::{Observation, Observed, Unobservable, checked_snapshot};
-use txn_types::internal::user_keys_in;
-use txn_types::{Key, KeyRange, TimeStamp};
+use raftkv::{Observation, Observed, RaftEngine, Unobservable, checked_snapshot};
+use txn_types::{Key, KeyRange, TimeStamp, user_keys_in};
 
 use crate::backdated;
 use crate::destroyed::Destroyed;

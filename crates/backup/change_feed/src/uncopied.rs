@@ -4,7 +4,7 @@
 //! copy is complete, the resolved timestamp stays below the gap. So if the subscription ends first,
 //! the next one finds the gap again.
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::event::{Event, RangeRead, ReadPurpose};

@@ -20,7 +20,6 @@ pub trait ExternalStorage: Send + Sync {
     fn delete(&self, name: &str) -> Result<()>;
 
     /// Returns the names of the objects directly in a directory, without its path and in any order.
-    #[doc(hidden)]
     fn list(&self, _directory: &str) -> Result<Vec<String>> {
         Err(Error::Invalid(
             "this storage cannot list its objects".to_owned(),
@@ -28,7 +27,6 @@ pub trait ExternalStorage: Send + Sync {
     }
 
     /// Reads a part of an object. The result is shorter if the object ends earlier.
-    #[doc(hidden)]
     fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
         let mut reader = self.open(name)?;
         let mut bytes = Vec::new();

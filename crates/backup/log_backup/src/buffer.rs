@@ -3,10 +3,10 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use change_feed::internal::{Mutation, Scanned, SubscriptionId, puts_and_deletes};
+use change_feed::{Mutation, Scanned, SubscriptionId, puts_and_deletes};
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::RaftCmdRequest;
-use log_format::internal::{Annex, PieceBuilder, PieceKind};
+use log_format::{Annex, PieceBuilder, PieceKind};
 use txn_types::{Key, TimeStamp};
 
 use crate::task::Task;

@@ -10,8 +10,8 @@ use external_storage::{ExternalStorage, IV_BYTES};
 use futures::future::{Either, select};
 use kvproto::brpb::{DataFileGroup, MetaVersion, Metadata};
 use kvproto::metapb::RegionEpoch;
-use log_format::internal::objects::{ChainId, FlushId};
-use log_format::internal::{
+use log_format::objects::{ChainId, FlushId};
+use log_format::{
     Error, Result, encode_metadata, own_task, set_copy_number, set_prior_checkpoint, set_term,
 };
 use runtime::{Rng, Shutdown};
@@ -273,7 +273,7 @@ fn encode(
 
 #[cfg(test)]
 mod tests {
-    use cluster_control::internal::log_task::TaskName;
+    use cluster_control::log_task::TaskName;
     use kvproto::brpb::StreamBackupTaskInfo;
 
     use super::*;

@@ -7,7 +7,8 @@
 
 use engine_traits::KvEngine;
 use external_storage::ExternalStorage;
-use log_format::internal::objects::{self, ChainId, Checkpoint};
+use log_format::objects;
+use log_format::objects::{ChainId, Checkpoint};
 
 use crate::shared::Shared;
 use crate::task::Task;
@@ -19,12 +20,12 @@ pub(crate) const DIVERGED: &str = "the log has another history than this cluster
 /// Why a store may not write to the log now.
 pub(crate) enum Obstacle {
     Diverged,
-    Storage(log_format::internal::Error),
+    Storage(log_format::Error),
     PdUnavailable,
 }
 
-impl From<log_format::internal::Error> for Obstacle {
-    fn from(error: log_format::internal::Error) -> Obstacle {
+impl From<log_format::Error> for Obstacle {
+    fn from(error: log_format::Error) -> Obstacle {
         Obstacle::Storage(error)
     }
 }

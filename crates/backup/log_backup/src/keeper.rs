@@ -65,7 +65,7 @@ impl Keeper {
 
         let run = async move {
             // It reports the failures of the log to PD. The heartbeats log it if PD is unavailable.
-            let pause = bulk::internal::tend_log(config, monitor).unwrap_or_else(|error| {
+            let pause = bulk::tend_log(config, monitor).unwrap_or_else(|error| {
                 tracing::debug!(%error, "failed to look after the log backup");
                 pause_min
             });

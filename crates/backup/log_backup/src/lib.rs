@@ -14,9 +14,5 @@ mod shared;
 mod supervisor;
 mod task;
 
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::metrics::all as metrics;
-    pub use crate::shared::{LogBackup, LogBackupParts, Settings};
-}
+pub use metrics::all as metrics;
+pub use shared::{LogBackup, LogBackupParts, Settings};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use api_version::{ApiV2, KvFormat as _};
-use change_feed::internal::{RangeRead, ReadPurpose, Scanned};
-use cluster_control::internal::Digest;
-use log_format::internal::{RangeCopy, RangeDigest};
+use change_feed::{RangeRead, ReadPurpose, Scanned};
+use cluster_control::Digest;
+use log_format::{RangeCopy, RangeDigest};
 use runtime::Instant;
 use txn_types::Key;
 

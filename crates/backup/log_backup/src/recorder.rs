@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use change_feed::internal::CatchUp;
+use change_feed::CatchUp;
 use engine_traits::KvEngine;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use futures::future::{Either, Fuse, FusedFuture as _, pending, select};
 use futures::{FutureExt as _, StreamExt as _, select_biased};
 use kvproto::logbackuppb::FlushResult;
-use log_format::internal::objects::{ChainId, FlushId};
+use log_format::objects::{ChainId, FlushId};
 use runtime::{Instant, JoinHandle, Shutdown};
 use txn_types::TimeStamp;
 
@@ -58,12 +58,12 @@ struct Sealed {
     waiters: Vec<FlushWaiter>,
 }
 
-type Writing = JoinHandle<log_format::internal::Result<()>>;
+type Writing = JoinHandle<log_format::Result<()>>;
 
 /// What the recorder has waited for.
 enum Wakeup {
     /// The outer error says that the thread of the flush was lost.
-    Flushed(Result<log_format::internal::Result<()>, String>),
+    Flushed(Result<log_format::Result<()>, String>),
     Tick,
     FlushRequested(FlushWaiter),
     CatchUp(CatchUp),

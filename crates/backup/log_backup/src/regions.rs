@@ -8,16 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use change_feed::internal::{
-    CatchUp, End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId,
-};
-use cluster_control::internal::feeds::FeedKind;
-use cluster_control::internal::range_checkpoints::RangeCheckpoints;
+use change_feed::{CatchUp, End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId};
+use cluster_control::feeds::FeedKind;
+use cluster_control::range_checkpoints::RangeCheckpoints;
 use engine_traits::KvEngine;
 use kvproto::logbackuppb::FlushEvent;
 use kvproto::metapb::Region;
-use log_format::internal::GapReport;
-use raftkv::internal::led_regions_if_changed;
+use log_format::GapReport;
+use raftkv::led_regions_if_changed;
 use runtime::Instant;
 use txn_types::{KeyRange, TimeStamp};
 

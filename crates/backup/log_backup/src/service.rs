@@ -11,7 +11,7 @@ use grpcio::{
 };
 use kv::region_error;
 use kvproto::logbackuppb as pb;
-use security::internal::Caller;
+use security::Caller;
 
 use crate::shared::LogBackup;
 

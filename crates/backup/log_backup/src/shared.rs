@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use change_feed::internal::Hub;
+use change_feed::Hub;
 use engine_traits::KvEngine;
-use external_storage::Policy;
-use external_storage::internal::Opener;
+use external_storage::{Opener, Policy};
 use futures::channel::{mpsc, oneshot};
 use kvproto::logbackuppb::{FlushEvent, FlushResult};
 use parking_lot::Mutex;
 use pd_client::RpcClient;
 use runtime::{Runtime, Shutdown};
-use security::internal::Gate;
+use security::Gate;
 use txn_types::TimeStamp;
 
 use crate::supervisor;

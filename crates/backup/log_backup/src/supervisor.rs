@@ -8,18 +8,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::internal::KeyspaceDefinition;
-use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL};
+use cluster_control::log_task::LONG_BARRIER_TTL;
+use cluster_control::{KeyspaceDefinition, log_task};
 use engine_traits::KvEngine;
 use external_storage::{Error as StorageError, ExternalStorage};
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
-use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm, KEYSPACE_DIRECTORY};
-use log_format::internal::{Error as LogError, seal_document};
-use pd_client::internal::{GcScope, all_keyspaces, delete_gc_barrier, meta_put, set_gc_barrier};
-use pd_client::{PdClient as _, Result};
+use log_format::objects::{ChainId, Checkpoint, CheckpointForm, KEYSPACE_DIRECTORY};
+use log_format::{Error as LogError, seal_document};
+use pd_client::{
+    GcScope, PdClient as _, Result, all_keyspaces, delete_gc_barrier, meta_put, set_gc_barrier,
+};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, ShutdownTrigger, shutdown_pair};
 use txn_types::{KeyRange, TimeStamp};
@@ -382,7 +383,7 @@ async fn store_checkpoint<E: KvEngine>(
     }
 }
 
-/// Step 2 of [`log_format::internal::own_task`].
+/// Step 2 of [`log_format::own_task`].
 async fn write_checkpoint<E: KvEngine>(
     shared: &Shared<E>,
     task: &Task,

@@ -1,11 +1,11 @@
 //! A task as a store needs it, and its state in PD.
 
-use cluster_control::internal::log_task::{self, TaskName};
+use cluster_control::log_task;
+use cluster_control::log_task::TaskName;
 use kvproto::brpb::{CipherInfo, CompressionType, StreamBackupTaskInfo};
-use log_format::internal::objects::FlushId;
-use log_format::internal::own_task;
-use pd_client::RpcClient;
-use pd_client::internal::{meta_get, meta_put, meta_scan};
+use log_format::objects::FlushId;
+use log_format::own_task;
+use pd_client::{RpcClient, meta_get, meta_put, meta_scan};
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 

@@ -83,7 +83,7 @@ pub fn term_of(piece: &DataFileInfo) -> u64 {
         .unwrap_or_default()
 }
 
-/// Records that a piece belongs to a [`RangeCopy`](crate::internal::RangeCopy).
+/// Records that a piece belongs to a [`RangeCopy`](crate::RangeCopy).
 pub fn set_copy_number(piece: &mut DataFileInfo, number: u64) {
     piece
         .mut_unknown_fields()

@@ -8,8 +8,8 @@ use engine_traits::{Cf, KvEngine};
 use futures::{StreamExt as _, stream};
 use kv::{Modify, WriteData};
 use kvproto::import_sstpb::{ApplyRequest, ApplyResponse, KVMeta, Range, RewriteRule};
-use log_format::internal::{Error as LogError, Piece, PieceLocation, read_piece};
-use raftkv::internal::announce_gap;
+use log_format::{Error as LogError, Piece, PieceLocation, read_piece};
+use raftkv::announce_gap;
 use txn_types::{Key, KeyRange, Write, WriteType};
 
 use crate::error::{Error, Result};

@@ -5,15 +5,14 @@
 use std::io::Write as _;
 
 use cluster_control::extension::Extension as _;
-use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
 use cluster_control::transfer::Frame;
+use cluster_control::{StageUnchanged, UnchangedOutcome};
 use engine_traits::KvEngine;
 use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use grpcio::RequestStream;
 use kvproto::import_sstpb::{DownloadRequest, DownloadResponse, Range};
-use raftstore::TempFile;
-use raftstore::internal::data_files_of;
+use raftstore::{TempFile, data_files_of};
 
 use crate::error::{Error, Result};
 use crate::importer::Importer;

@@ -7,15 +7,13 @@ use std::time::Duration;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
 use engine_traits::{CfPressure, KvEngine};
-use external_storage::internal::Opener;
-use external_storage::{Policy, RateLimiter};
+use external_storage::{Opener, Policy, RateLimiter};
 use kv::{DiskStatus, region_error};
 use kvproto::errorpb;
 use kvproto::import_sstpb::{SSTMeta, SetDownloadSpeedLimitRequest};
 use kvproto::kvrpcpb::Context;
 use parking_lot::Mutex;
-use raftkv::RaftEngine;
-use raftkv::internal::ingest_keys;
+use raftkv::{RaftEngine, ingest_keys};
 use raftstore::{SstId, StagedSsts};
 use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Instant, Runtime};
@@ -105,7 +103,6 @@ impl<E: KvEngine> Importer<E> {
     }
 
     /// Calls `hook` before each ingest is proposed. Only the first call has an effect.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_before_ingest(self, hook: impl Fn() + Send + Sync + 'static) -> Self {
         self.0.before_ingest.get_or_init(|| Box::new(hook));
@@ -114,7 +111,6 @@ impl<E: KvEngine> Importer<E> {
 
     /// Stops waiting for an unavailable storage when `shutdown` is triggered. It has an effect only
     /// before the first download.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_shutdown(self, shutdown: runtime::Shutdown) -> Self {
         let create = || Opener::of_store(&self.0.parts.runtime, Some(shutdown));

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_control::internal::DISCARD;
+use cluster_control::DISCARD;
 use cluster_control::transfer::{Frame, PUSH};
-use data_files::internal::Obsolete;
+use data_files::Obsolete;
 use engine_traits::{Cf, KvEngine};
-use futures::FutureExt as _;
-use futures::SinkExt as _;
+use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{
     ClientStreamingSink, RequestStream, RpcContext, ServerStreamingSink, Service, ServiceBuilder,
     UnarySink, WriteFlags,

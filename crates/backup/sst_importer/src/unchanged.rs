@@ -15,7 +15,7 @@
 use std::fs::File;
 use std::time::Duration;
 
-use cluster_control::internal::UnchangedOutcome;
+use cluster_control::UnchangedOutcome;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use kv::{Engine as _, Snapshot, SnapshotContext};
 use kvproto::import_sstpb::SSTMeta;

@@ -9,8 +9,7 @@ use grpcio::RequestStream;
 use kvproto::import_sstpb::{
     Pair, Pair_OP, RawWriteBatch, RawWriteRequest, SSTMeta, UploadRequest, WriteBatch, WriteRequest,
 };
-use raftstore::SstId;
-use raftstore::internal::data_files_of;
+use raftstore::{SstId, data_files_of};
 use txn_types::{Key, TimeStamp, Write, WriteType, is_short_value};
 
 use crate::error::{Error, Result};

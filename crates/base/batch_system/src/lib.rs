@@ -3,7 +3,6 @@
 #![doc = include_str!("../README.md")]
 
 mod config;
-mod deprecated;
 #[cfg(test)]
 mod interleavings;
 mod mailbox;

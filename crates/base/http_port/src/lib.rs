@@ -5,10 +5,6 @@ mod accept;
 mod connection;
 mod event_loop;
 
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::accept::{Accepted, accept_all};
-    pub use crate::connection::Http1Limits;
-    pub use crate::event_loop::EventLoop;
-}
+pub use accept::{Accepted, accept_all};
+pub use connection::Http1Limits;
+pub use event_loop::EventLoop;

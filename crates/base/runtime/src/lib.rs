@@ -19,19 +19,14 @@ mod wakeups;
 pub use byte_queue::{ByteQueue, PushError, QueueClosed};
 pub use join::{JoinError, JoinHandle, panic_message};
 pub use panics::{abort_on_panic, catch_expected_panic};
+pub use priority::Priority;
 pub use rng::Rng;
 pub use shutdown::{Shutdown, ShutdownTrigger, ShutdownWait, shutdown_pair};
 pub use spawner::Spawner;
 pub use stepper::{Runnable, Stepper};
 pub use time::{Clock, Instant, VirtualClock};
 pub use timer::{Elapsed, Sleep, Timer};
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::priority::Priority;
-    pub use crate::wakeups::{deferrable, with_deferred_wakeups};
-}
+pub use wakeups::{deferrable, with_deferred_wakeups};
 
 /// The clock, timer, random source and spawner of a node. Cheap to clone; clones share the runtime.
 #[derive(Clone)]

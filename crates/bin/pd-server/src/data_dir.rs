@@ -4,10 +4,10 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
-use encryption::internal::{Encryption, Layout};
-use engine_rocks::internal::verify_database;
-use pd_group::internal::{check_metadata_exists, verify_member_log};
+use data_files::{DataFiles, DirAccess, create_dir_durably};
+use encryption::{Encryption, Layout};
+use engine_rocks::verify_database;
+use pd_group::{check_metadata_exists, verify_member_log};
 use runtime::Clock;
 
 /// The subdirectory of the metadata engine.

@@ -12,16 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
-use engine_rocks::CfConfig;
-use engine_rocks::internal::{Role, open_engine};
+use engine_rocks::{CfConfig, Role, open_engine};
 use engine_traits::{Cf, KvEngine as _};
 use online_config::ReadableSize;
+use program::register_without_loss;
 use runtime::Runtime;
-use security::Security;
-use security::internal::{Gate, GateSettings};
+use security::{Gate, GateSettings, Security};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use stop_signals::internal::register_without_loss;
 
 use crate::data_dir::DataDir;
 use crate::settings::{Flags, Settings};
@@ -74,7 +72,7 @@ fn print_line(to: &mut impl std::io::Write, text: &str) {
 
 fn run(flags: Flags) -> anyhow::Result<()> {
     if let Some(directory) = &flags.write_manual {
-        return manual::write(Flags::command(), directory)
+        return program::write_manual(Flags::command(), directory)
             .with_context(|| format!("cannot write to {}", directory.display()));
     }
     let check_only = flags.config_check;

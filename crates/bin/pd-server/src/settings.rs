@@ -45,7 +45,7 @@ const KEYS: &[&str] = &[
 /// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster,
 /// alone or with --initial-cluster, or joins an existing one with --join.
 #[derive(Debug, Parser)]
-#[command(name = "pd-server", version = manual::internal::version(), disable_help_subcommand = true)]
+#[command(name = "pd-server", version = program::version(), disable_help_subcommand = true)]
 pub(crate) struct Flags {
     /// Validate the flags and the configuration file, and exit
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
@@ -190,7 +190,7 @@ pub(crate) struct Settings {
     pub(crate) advertise_client_urls: Vec<String>,
     pub(crate) members: Members,
     /// The first settings of a new cluster.
-    pub(crate) first: pd::FileSettings,
+    pub(crate) first: pd_scheduler::FileSettings,
     pub(crate) encryption: encryption::Config,
     /// The names in the certificates of the stores and the other members.
     pub(crate) node_names: BTreeSet<String>,
@@ -251,7 +251,7 @@ impl Settings {
         if client_urls.is_empty() {
             client_urls.push(format!("{scheme}://127.0.0.1:2379"));
         }
-        let mut first = pd::FileSettings::default();
+        let mut first = pd_scheduler::FileSettings::default();
         for (section, table) in [
             ("replication", &file.replication),
             ("schedule", &file.schedule),
@@ -423,7 +423,7 @@ fn reject_near_misses(key: &str, value: Option<&toml::Value>) -> anyhow::Result<
 
     // Ignoring TiKV's name for the CA would leave the ports plain.
     let key_of_pd = key.replace("security.ca-path", "security.cacert-path");
-    match security::internal::near_miss(&key_of_pd, &guards) {
+    match security::near_miss(&key_of_pd, &guards) {
         Some(meant) => bail!("no such key {key:?}, did you mean {meant:?}?"),
         None => Ok(()),
     }

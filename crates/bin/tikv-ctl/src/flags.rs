@@ -37,7 +37,7 @@ use self::data::{RawOp, TxnOp};
 /// Keys and values are text with escapes (\n, \377, \xff) unless --hex is given. Printed keys and
 /// values can be passed back as arguments.
 #[derive(Debug, Parser)]
-#[command(name = "tikv-ctl", version = manual::internal::version())]
+#[command(name = "tikv-ctl", version = program::version())]
 pub(crate) struct Flags {
     #[command(flatten)]
     pub(crate) target: Target,

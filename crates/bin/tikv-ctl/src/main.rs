@@ -104,7 +104,7 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if let Command::WriteManual { directory } = &command {
-        manual::write(flags::groups::command(), directory)
+        program::write_manual(flags::groups::command(), directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?;
         return Ok(ExitCode::SUCCESS);
     }

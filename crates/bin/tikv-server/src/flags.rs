@@ -11,7 +11,7 @@ use server::config::{Config, EmbeddedPdConfig, NodeConfig};
 /// A TiKV-compatible key-value server. Without flags it runs as a single node with an embedded
 /// placement driver (PD).
 #[derive(Debug, Parser)]
-#[command(name = "tikv-server", version = manual::internal::version(), disable_help_subcommand = true)]
+#[command(name = "tikv-server", version = program::version(), disable_help_subcommand = true)]
 pub(crate) struct Flags {
     /// Path of the configuration file (TOML)
     #[arg(short = 'C', long, value_name = "FILE")]

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
+use program::register_without_loss;
 use server::config::{Loaded, NodeConfig};
 use server::signal::StopSignals;
 use server::{Error, NodeBuilder, signal};
-use stop_signals::internal::register_without_loss;
 
 use crate::flags::{Flags, InfoFormat};
 
@@ -77,7 +77,7 @@ fn print_line(to: &mut impl std::io::Write, text: &str) {
 /// yet.
 fn run(flags: Flags) -> anyhow::Result<i32> {
     if let Some(directory) = &flags.write_manual {
-        manual::write(Flags::command(), directory)
+        program::write_manual(Flags::command(), directory)
             .with_context(|| format!("cannot write to {}", directory.display()))?;
         return Ok(SUCCESS);
     }

@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use txn_types::internal::reserved;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, reserved};
 
 use crate::gateway::Gateway;
 use crate::{KeySpan, Result};

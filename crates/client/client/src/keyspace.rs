@@ -8,9 +8,8 @@
 //!
 //! Raw keys under API V1 are the exception: they are region keys as they are.
 
-use client_types::internal::bounds_of;
 use kvproto::kvrpcpb::{APIVersion, Context};
-use txn_types::{Key, KeyRange};
+use txn_types::{Key, KeyRange, bounds_of};
 
 use crate::KeySpan;
 
@@ -125,7 +124,7 @@ impl Keyspace {
     /// stays empty.
     pub(crate) fn first_key_from(&self, boundary: &[u8]) -> Vec<u8> {
         match self.encodes_region_keys() {
-            true => txn_types::internal::first_key_from(boundary),
+            true => txn_types::first_key_from(boundary),
             false => boundary.to_vec(),
         }
     }

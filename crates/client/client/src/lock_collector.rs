@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use kvproto::kvrpcpb::{KeyError, LockInfo, Op, ScanLockRequest};
 use runtime::Runtime;
-use txn_types::internal::successor;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, successor};
 
 use crate::attempts::Backoff;
 use crate::batches::concurrently;

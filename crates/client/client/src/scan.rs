@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use client_types::internal::{Direction, parts_of};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kvproto::kvrpcpb::{KvPair, RawScanRequest, ScanRequest};
-use txn_types::KeyRange;
-use txn_types::internal::successor;
+use txn_types::{Direction, KeyRange, parts_of, successor};
 
 use crate::attempts::Attempts;
 use crate::region_cache::Route;

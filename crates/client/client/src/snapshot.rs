@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvproto::kvrpcpb::{BatchGetRequest, Context, GetRequest, KeyError, KvPair, LockInfo};
-use txn_types::TimeStamp;
-use txn_types::internal::reserved;
-use txn_types::internal::set_read_limit;
+use txn_types::{TimeStamp, reserved, set_read_limit};
 
 use crate::attempts::Attempts;
 use crate::batches::concurrently;

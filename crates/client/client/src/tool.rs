@@ -8,11 +8,9 @@ use grpcio::{Channel, Environment};
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
-use pd_client::internal::{all_keyspaces, have_revision};
-use pd_client::{PdClient as _, RpcClient};
+use pd_client::{PdClient as _, RpcClient, all_keyspaces, have_revision};
 use runtime::Runtime;
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::grpc::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};

@@ -8,7 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{DirAccess, create_dir_durably};
+use data_files::{DirAccess, create_dir_durably};
 use engine_rocks::RocksEngine;
 
 use crate::pinned_path::pinned_path;

@@ -18,10 +18,10 @@ mod snapshot;
 mod store;
 mod transaction;
 
-pub use client_types::{KeySpan, Scan};
 pub use config::Config;
 pub use db::Db;
 pub use error::{Error, Result};
+pub use txn_types::{KeySpan, Scan};
 // With these two, a program needs no other dependency.
 pub use futures::TryStreamExt;
 pub use futures::executor::block_on;

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use client_types::internal::{Direction, ScanParts, bounds_of, parts_of};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use txn_types::KeyRange;
-use txn_types::internal::successor;
+use txn_types::{Direction, KeyRange, ScanParts, bounds_of, parts_of, successor};
 
 use crate::transaction::Writes;
 use crate::{Error, Result, Scan, Snapshot};

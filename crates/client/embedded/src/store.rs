@@ -1,7 +1,6 @@
 //! The three calls that a database makes to [`Storage`].
 
 use api_version::ApiV1;
-use client_types::internal::{Direction, ScanParts};
 use engine_traits::KvEngine;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -10,7 +9,7 @@ use kvproto_core::kvrpcpb::PrewriteRequest;
 use lock_manager::NoDetector;
 use storage::{Prewrite, ScanOptions, Storage};
 use tracker::TrackerHandle;
-use txn_types::{Key, KeyRange, TimeStamp};
+use txn_types::{Direction, Key, KeyRange, ScanParts, TimeStamp};
 
 use crate::Pair;
 

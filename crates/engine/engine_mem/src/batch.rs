@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use engine_traits::internal::{BatchChanges, EngineRange};
-use engine_traits::{Cf, Error, Result, WriteBatch};
+use engine_traits::{BatchChanges, Cf, EngineRange, Error, Result, WriteBatch};
 
 use crate::versions::Bytes;
 

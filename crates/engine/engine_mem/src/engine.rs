@@ -8,12 +8,10 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use engine_traits::internal::{
-    BatchChanges, EmptySpans, RangeLatches, SnapshotSpans, WalBypassState,
-};
 use engine_traits::{
-    Cf, CfStats, CompactionFilterFactory, EngineStats, Error, IterOptions, Iterable, KvEngine,
-    Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions, WritePressure,
+    BatchChanges, Cf, CfStats, CompactionFilterFactory, EmptySpans, EngineStats, Error,
+    IterOptions, Iterable, KvEngine, Peekable, RangeLatches, ReadOptions, Result, Snapshot,
+    SnapshotSpans, Verdict, WalBypassState, WriteBatch, WriteOptions, WritePressure,
 };
 use parking_lot::RwLock;
 
@@ -144,7 +142,6 @@ impl MemEngine {
     }
 
     /// Sets whether the engine reports that it writes past its WAL. What a crash loses is the same.
-    #[doc(hidden)]
     pub fn report_wal_bypass(&self, is_reported: bool) {
         let reports_wal_bypass = &self.shared.reports_wal_bypass;
         reports_wal_bypass.store(is_reported, Ordering::SeqCst);

@@ -10,8 +10,7 @@
 //! A test compares the result with batches that RocksDB builds.
 
 use codec::number::{decode_var_u64, encode_var_u64};
-use engine_traits::internal::{BatchChanges, EngineRange};
-use engine_traits::{Cf, Error, Result, WriteBatch};
+use engine_traits::{BatchChanges, Cf, EngineRange, Error, Result, WriteBatch};
 
 const HEADER_LEN: usize = 12;
 const COUNT_AT: usize = 8;

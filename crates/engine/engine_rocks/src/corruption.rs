@@ -15,9 +15,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use data_files::internal::{DataFiles, Obsolete};
-use engine_traits::internal::CorruptFile;
-use engine_traits::{Cf, Compression, Error, Result};
+use data_files::{DataFiles, Obsolete};
+use engine_traits::{Cf, Compression, CorruptFile, Error, Result};
 use parking_lot::{Condvar, Mutex};
 use rocksdb::{LiveFile, properties};
 

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use data_files::internal::DataFiles;
-use engine_traits::internal::{EmptySpans, RangeLatches};
-use engine_traits::{Cf, CompactionFilterFactory, Error, Result};
+use data_files::DataFiles;
+use engine_traits::{Cf, CompactionFilterFactory, EmptySpans, Error, RangeLatches, Result};
 use rocksdb::properties::{
     CUR_SIZE_ALL_MEM_TABLES, CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE,
 };
@@ -21,11 +20,9 @@ use crate::blobs::{self, BlobGcSwitch};
 use crate::config::{CfConfig, Config};
 use crate::corruption::CorruptFiles;
 use crate::directory::FENCE;
-use crate::disk_full;
 use crate::disk_usage::DiskUsage;
 use crate::encrypted::DatabaseFiles;
 use crate::error::{from_open, from_rocks, is_failed_wal_append};
-use crate::external;
 use crate::ffi::{self, Flush};
 use crate::filter::{FilterSource, Slot, SlotFactory};
 use crate::live_log::LiveLog;
@@ -37,7 +34,7 @@ use crate::sst_index::SstIndexes;
 use crate::sst_totals::SstTotals;
 use crate::verify::{self, DirectoryLock};
 use crate::wal_bypass::{Mode, WalBypass};
-use crate::wal_recovery;
+use crate::{disk_full, external, wal_recovery};
 
 /// The only mode for which the binding exposes the pointer that `ffi` needs.
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;

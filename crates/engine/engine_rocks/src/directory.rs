@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{Cf, Error, Result};
 use rocksdb::{DBWithThreadMode, IteratorMode, Options, SingleThreaded};
 

@@ -11,7 +11,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use data_files::internal::Obsolete;
+use data_files::Obsolete;
 use engine_traits::Error;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};

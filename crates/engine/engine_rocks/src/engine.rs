@@ -4,31 +4,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use data_files::internal::DataFiles;
-use engine_traits::internal::{
-    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
-    SnapshotSpans, SpaceNeed, WalBypassState,
-};
+use data_files::DataFiles;
 use engine_traits::{
-    Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
-    Error, FileWriter, IterOptions, Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot,
-    WriteBatch, WriteOptions, WritePressure,
+    BlobGc, Cf, CfStats, CompactionEstimate, CompactionFilterFactory, Compression, CorruptFile,
+    EngineIterator, EngineRange, EngineStats, EntryVisitor, Error, FileWriter, IterOptions,
+    Iterable, KvEngine, NewerEntries, Peekable, RangeLatches, ReadOptions, Result, Snapshot,
+    SnapshotSpans, SpaceNeed, WalBypassState, WriteBatch, WriteOptions, WritePressure,
 };
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
 use crate::batch::RocksWriteBatch;
-use crate::blobs;
 use crate::config::Config;
 use crate::database::{BlockCache, Database, Role};
 use crate::error::from_rocks;
-use crate::estimate;
-use crate::external;
 use crate::iterator::RocksIterator;
 use crate::newer_entries::FilteredScan;
-use crate::pressure;
 use crate::reads::{OwnedSnapshot, PinnedValue, ReadSource};
 use crate::snapshot_cache::SnapshotCache;
+use crate::{blobs, estimate, external, pressure};
 
 /// An engine backed by RocksDB. Clones share the database, which closes when the last clone,
 /// snapshot and iterator is dropped.
@@ -161,7 +155,7 @@ impl Iterable for RocksSnapshot {
 }
 
 impl Snapshot for RocksSnapshot {
-    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
+    fn thread_read_counts() -> engine_traits::ReadCounts {
         crate::thread_counters::read_counts()
     }
 

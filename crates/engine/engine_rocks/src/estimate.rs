@@ -6,8 +6,7 @@
 
 use std::sync::Arc;
 
-use engine_traits::internal::CompactionEstimate;
-use engine_traits::{Cf, EngineIterator, IterOptions, Result};
+use engine_traits::{Cf, CompactionEstimate, EngineIterator, IterOptions, Result};
 use rocksdb::{Range, properties};
 
 use crate::database::Database;

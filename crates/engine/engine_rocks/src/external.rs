@@ -7,7 +7,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{INGEST_LINK_SUFFIX, Obsolete, SCRATCH_DATABASE_SUFFIX};
+use data_files::{INGEST_LINK_SUFFIX, Obsolete, SCRATCH_DATABASE_SUFFIX};
 use engine_traits::{Cf, Compression, EngineIterator, EntryVisitor, Error, FileWriter, Result};
 use rocksdb::{DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, Options, ReadOptions, SstFileWriter};
 

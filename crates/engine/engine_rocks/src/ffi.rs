@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use engine_traits::{Error, Result};
 use librocksdb_sys as sys;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr as _, Options};
-use runtime::internal::Priority;
+use runtime::Priority;
 
 use crate::corruption::CorruptFiles;
 use crate::database::Db;

@@ -39,14 +39,7 @@ mod wal_recovery;
 
 pub use batch::RocksWriteBatch;
 pub use config::{CfConfig, Config};
-pub use database::BlockCache;
-pub use engine::{RocksEngine, RocksSnapshot};
+pub use database::{BlockCache, Role};
+pub use engine::{RocksEngine, RocksSnapshot, open_engine};
 pub use iterator::RocksIterator;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::database::Role;
-    pub use crate::engine::open_engine;
-    pub use crate::verify::{LiveFile, verify_database};
-}
+pub use verify::{LiveFile, verify_database};

@@ -24,7 +24,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use data_files::internal::HEADER_BYTES;
+use data_files::HEADER_BYTES;
 use engine_traits::{Error, Result};
 use parking_lot::Mutex;
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::Error;
 use rustix::io::Errno;
 

@@ -7,8 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, Result};
+use engine_traits::{Cf, EngineRange, Result};
 use parking_lot::Mutex;
 use rocksdb::LiveFile;
 use rocksdb::properties::CURRENT_SUPER_VERSION_NUMBER;

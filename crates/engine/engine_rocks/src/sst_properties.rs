@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use data_files::internal::File;
+use data_files::File;
 
 use crate::blobs::{self, BlobReferences};
 

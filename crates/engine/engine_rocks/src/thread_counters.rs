@@ -1,6 +1,6 @@
 //! The counters that RocksDB keeps for each thread. They count at its default level of statistics.
 
-use engine_traits::internal::ReadCounts;
+use engine_traits::ReadCounts;
 use rocksdb::perf::{PerfContext, PerfMetric};
 
 thread_local! {

@@ -35,7 +35,7 @@ pub(crate) fn set_compaction_triggers(options: &mut Options, cf: Cf) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use data_files::internal::DataFiles;
+    use data_files::DataFiles;
     use online_config::ReadableSize;
     use rocksdb::WaitForCompactOptions;
     use runtime::Rng;

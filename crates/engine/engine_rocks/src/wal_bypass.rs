@@ -17,15 +17,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use engine_traits::internal::WalBypassState;
-use engine_traits::{Cf, Result};
+use engine_traits::{Cf, Result, WalBypassState};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::config::Config;
 use crate::database::Database;
-use crate::disk_full;
-use crate::estimate;
 use crate::ffi::Flush;
+use crate::{disk_full, estimate};
 
 /// The bypass begins when a memtable's size divided by this has been written without a sync.
 const UNSYNCED_BYTES_DIVISOR: u64 = 8;

@@ -25,12 +25,11 @@
 //! The manifest has the same format, and RocksDB tolerates zeros at its end. In an encrypted
 //! manifest, [`prepare_manifest`] makes a lost record header read as zeros again.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::{fs, io};
 
-use data_files::internal::{Content, File};
+use data_files::{Content, File};
 use engine_traits::{Error, Result};
 
 use crate::directory;

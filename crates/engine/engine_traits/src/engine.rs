@@ -5,13 +5,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use crate::internal::{
-    AllEntries, BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
-    SpaceNeed, WalBypassState,
-};
+use crate::newer_entries::AllEntries;
 use crate::{
-    Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
-    IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
+    BlobGc, Cf, CompactionEstimate, CompactionFilterFactory, Compression, CorruptFile, EngineRange,
+    EngineStats, EntryVisitor, Error, FileWriter, IterOptions, NewerEntries, RangeLatches,
+    ReadOptions, Result, SpaceNeed, WalBypassState, WriteBatch, WriteOptions, WritePressure,
+    plain_file,
 };
 
 /// Point reads.
@@ -139,20 +138,17 @@ pub trait EngineIterator: Send + 'static {
 /// ```
 pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// Returns what all reads of the calling thread have cost the engine so far.
-    #[doc(hidden)]
-    fn thread_read_counts() -> crate::internal::ReadCounts {
-        crate::internal::ReadCounts::default()
+    fn thread_read_counts() -> crate::ReadCounts {
+        crate::ReadCounts::default()
     }
 
     /// Returns the spans that scans may skip, if the engine keeps track of its writes for that.
-    #[doc(hidden)]
-    fn empty_spans(&self) -> Option<crate::internal::SnapshotSpans<'_>> {
+    fn empty_spans(&self) -> Option<crate::SnapshotSpans<'_>> {
         None
     }
 
     /// Scans `range`, which must not be empty, for the keys that end in a timestamp above `ts`. An
     /// engine with files skips those that have no such key. The scan does not fill the block cache.
-    #[doc(hidden)]
     fn newer_entries(&self, cf: Cf, range: EngineRange, _ts: u64) -> Result<Box<dyn NewerEntries>> {
         let options = IterOptions {
             fill_cache: false,
@@ -384,7 +380,6 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Error::Io`] or [`Error::Corruption`] if a file cannot be read.
-    #[doc(hidden)]
     fn approximate_data_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
         self.approximate_size(cf, start, end)
     }
@@ -416,21 +411,18 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
 
     /// Returns the engine's progress while it has chosen to write past its WAL. A sync then has to
     /// flush the memtables, so a caller that can wait for the next flush should do that instead.
-    #[doc(hidden)]
     fn wal_bypass(&self) -> Option<WalBypassState> {
         None
     }
 
     /// Starts or stops the garbage collection of blob files, depending on how much garbage they
     /// have. It may block. While the result is `Running`, the next call must follow soon.
-    #[doc(hidden)]
     fn adjust_blob_gc(&self, _need: SpaceNeed) -> Result<BlobGc> {
         Ok(BlobGc::Idle)
     }
 
     /// Rewrites all blob files without their garbage, and blocks meanwhile. If the disk has no room
     /// for a copy of the next file, it returns `NoSpace`.
-    #[doc(hidden)]
     fn rewrite_blob_files(&self) -> Result<()> {
         Ok(())
     }
@@ -444,7 +436,6 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// Returns the latches that order this engine's local writers. The engine latches the range
     /// deletions of a batch itself. The caller latches an ingest, a deletion of files, and any
     /// replacement that takes several calls.
-    #[doc(hidden)]
     fn range_latches(&self) -> &RangeLatches {
         RangeLatches::of_wrappers()
     }
@@ -453,7 +444,6 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Error::Engine`] if the engine cannot list its files.
-    #[doc(hidden)]
     fn estimate_compaction(
         &self,
         _cf: Cf,
@@ -465,7 +455,6 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
 
     /// Returns the live files in which any read or compaction has found corruption. It is cheap
     /// while there are none.
-    #[doc(hidden)]
     fn corrupt_files(&self) -> Vec<CorruptFile> {
         Vec::new()
     }
@@ -476,7 +465,6 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Error::NoSpace`] or [`Error::Io`] if the engine cannot record the deletion.
-    #[doc(hidden)]
     fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
         self.delete_files_in_range(file.cf, &file.range.start, &file.range.end)
     }

@@ -3,28 +3,20 @@
 #![doc = include_str!("../README.md")]
 
 mod data;
-mod deprecated;
 mod local;
 
 pub use data::{
     DATA_MAX_KEY, DATA_MIN_KEY, DATA_PREFIX, DATA_PREFIX_KEY, data_end_key, data_key,
     origin_end_key, origin_key,
 };
-pub use deprecated::*;
 pub use local::{
-    GC_PROGRESS_KEY, LOCAL_MAX_KEY, LOCAL_MIN_KEY, LOCAL_PREFIX, PREPARE_BOOTSTRAP_KEY,
-    RECOVER_STATE_KEY, REGION_META_MAX_KEY, REGION_META_MIN_KEY, REGION_RAFT_MAX_KEY,
-    REGION_RAFT_MIN_KEY, SHORT_VOTE_GUARD_KEY, STORE_IDENT_KEY, apply_state_key,
-    decode_raft_log_key, decode_region_meta_key, decode_region_raft_key, raft_log_key,
-    raft_log_prefix, raft_state_key, region_meta_prefix, region_raft_prefix, region_state_key,
-    restored_version_key, snapshot_raft_state_key,
+    GC_PROGRESS_KEY, LOCAL_MAX_KEY, LOCAL_MIN_KEY, LOCAL_PREFIX, LOST_WRITES_PREFIX,
+    PREPARE_BOOTSTRAP_KEY, RECOVER_STATE_KEY, REGION_META_MAX_KEY, REGION_META_MIN_KEY,
+    REGION_RAFT_MAX_KEY, REGION_RAFT_MIN_KEY, SHORT_VOTE_GUARD_KEY, STORE_IDENT_KEY,
+    TRUSTED_PEER_ID_MIN_KEY, apply_state_key, decode_raft_log_key, decode_region_meta_key,
+    decode_region_raft_key, raft_log_key, raft_log_prefix, raft_state_key, region_meta_prefix,
+    region_raft_prefix, region_state_key, restored_version_key, snapshot_raft_state_key,
 };
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::local::{LOST_WRITES_PREFIX, TRUSTED_PEER_ID_MIN_KEY};
-}
 
 const _: () = assert!(
     LOCAL_MAX_KEY[0] <= DATA_MIN_KEY[0],

@@ -231,14 +231,12 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
     }
 
     /// Returns what all reads of the calling thread have cost the engine so far.
-    #[doc(hidden)]
-    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
-        engine_traits::internal::ReadCounts::default()
+    fn thread_read_counts() -> engine_traits::ReadCounts {
+        engine_traits::ReadCounts::default()
     }
 
     /// Returns the spans that scans may skip, if the engine keeps track of its writes for that.
-    #[doc(hidden)]
-    fn empty_spans(&self) -> Option<crate::internal::RegionSpans<'_>> {
+    fn empty_spans(&self) -> Option<crate::RegionSpans<'_>> {
         None
     }
 

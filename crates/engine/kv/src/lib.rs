@@ -3,7 +3,6 @@
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
-mod deprecated;
 mod engine;
 mod error;
 pub mod in_memory_locks;
@@ -16,7 +15,6 @@ mod region_snapshot;
 mod region_spans;
 pub mod space;
 
-pub use deprecated::*;
 pub use engine::{
     Engine, Leadership, Modify, Snapshot, SnapshotContext, Subscribed, WriteData, WriteEvent, write,
 };
@@ -24,12 +22,5 @@ pub use error::{Error, Result, WriteOutcome};
 pub use local::{Config, LocalEngine, LocalRegion, LocalStats, OnFatal};
 pub use read_meter::{MeteredRead, ReadMeter};
 pub use region_snapshot::{RegionBounds, RegionIterator, RegionSnapshot};
-/// The names of the region snapshot types as used by [`LocalEngine`].
-pub use region_snapshot::{RegionIterator as LocalIterator, RegionSnapshot as LocalSnapshot};
+pub use region_spans::{KeyBounds, RegionSpans};
 pub use space::DiskStatus;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::region_spans::{KeyBounds, RegionSpans};
-}

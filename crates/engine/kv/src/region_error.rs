@@ -222,11 +222,3 @@ fn with_message(message: String) -> errorpb::Error {
     error.set_message(message);
     error
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `undetermined_locally`")]
-pub use self::undetermined_locally as decided_elsewhere;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `is_undetermined_locally`")]
-pub use self::is_undetermined_locally as is_decided_elsewhere;

@@ -238,7 +238,7 @@ impl<S: engine_traits::Snapshot> Snapshot for RegionSnapshot<S> {
         .flatten())
     }
 
-    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
+    fn thread_read_counts() -> engine_traits::ReadCounts {
         S::thread_read_counts()
     }
 

@@ -1,7 +1,7 @@
 //! The empty spans of an engine as a region sees them: without the data prefix, and only within its
 //! bounds.
 
-use engine_traits::internal::{EngineRange, ScanFrom, SnapshotSpans};
+use engine_traits::{EngineRange, ScanFrom, SnapshotSpans};
 use keys::DATA_PREFIX_KEY;
 use txn_types::TimeStamp;
 

@@ -15,10 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::store_warnings::EncryptionStatus;
-use data_files::internal::DataFiles;
-use encryption::internal::{Encryption, Layout, MasterKeyChange};
-use node_config::internal::{ConfigController, encryption_problems};
-use node_config::{Error, NodeConfig, Problem, Result};
+use data_files::DataFiles;
+use encryption::{Encryption, Layout, MasterKeyChange};
+use node_config::{ConfigController, Error, NodeConfig, Problem, Result, encryption_problems};
 use parking_lot::Mutex;
 use runtime::{Clock, Elapsed, Shutdown, Timer};
 
@@ -62,7 +61,7 @@ impl DataEncryption {
             path: path.to_owned(),
             reason,
         };
-        let failed = |error: encryption::internal::Error| rejected(error.to_string());
+        let failed = |error: encryption::Error| rejected(error.to_string());
 
         let settings = config.encryption();
         let layout = Layout::below(path, &SUBDIRECTORIES);
@@ -122,7 +121,7 @@ impl DataEncryption {
     }
 
     /// Reads the header of every file, and blocks meanwhile.
-    pub fn measure(&self) -> encryption::internal::Result<EncryptionStatus> {
+    pub fn measure(&self) -> encryption::Result<EncryptionStatus> {
         let usage = self.keys.usage()?;
 
         let status = EncryptionStatus {
@@ -170,7 +169,7 @@ impl DataEncryption {
             return Err(Error::Config(problems));
         }
 
-        let failed = |error: encryption::internal::Error| Error::Rejected(error.to_string());
+        let failed = |error: encryption::Error| Error::Rejected(error.to_string());
         let change = self.keys.reconfigure(&settings).map_err(failed)?;
         controller.record_encryption(settings);
 

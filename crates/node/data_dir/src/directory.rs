@@ -10,9 +10,9 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{DirAccess, create_dir_durably};
+use data_files::{DirAccess, create_dir_durably};
 use node_config::{Config, Error, Result};
-use pd_group::internal::check_metadata_exists;
+use pd_group::check_metadata_exists;
 
 use crate::format_mark;
 

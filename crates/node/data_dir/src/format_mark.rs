@@ -16,7 +16,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-use data_files::internal::{DirAccess, create_dir_durably};
+use data_files::{DirAccess, create_dir_durably};
 use parking_lot::Mutex;
 use raftstore::MergeHook;
 use serde::{Deserialize, Serialize};

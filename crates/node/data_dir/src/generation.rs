@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::internal::STORE_GENERATION_PREFIX;
+use cluster_control::STORE_GENERATION_PREFIX;
 use engine_traits::KvEngine;
 use node_config::{Error, Result};
 use parking_lot::Mutex;
@@ -152,7 +152,7 @@ impl Generations {
         // The only store of a cluster has no other replica to contradict, or to heal from. But a PD
         // that was recovered without its data knows no other store yet.
         if self.is_old_copy(store_id) || (is_behind_pd && has_other_stores(pd, store_id).await?) {
-            raftstore::internal::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
+            raftstore::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
             tracing::warn!(
                 store_id,
                 "data directory is an old copy; its replicas neither vote nor serve until PD has replaced them"

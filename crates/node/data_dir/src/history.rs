@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use change_feed::internal::{Gap, GapStore};
-use cluster_control::internal::tso_pauses::{self, TsoPauses};
+use change_feed::GapStore;
+use cluster_control::gap_records::Gap;
+use cluster_control::tso_pauses;
+use cluster_control::tso_pauses::TsoPauses;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pd_client::internal::meta_get;
-use pd_client::{PdClient as _, Result, RpcClient};
+use pd_client::{PdClient as _, Result, RpcClient, meta_get};
 use pd_group::Host as _;
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use node_config::{Error, Result};
-use raft_log_engine::internal::open_log;
+use raft_log_engine::open_log;
 
 use crate::format_mark;
 
@@ -28,7 +28,7 @@ pub(crate) fn visit_unapplied_puts(
     engine: &impl KvEngine,
     data_dir: &Path,
     data_files: &DataFiles,
-    visit: &mut raftstore::internal::PutVisitor<'_>,
+    visit: &mut raftstore::PutVisitor<'_>,
 ) -> Result<()> {
     let config = raft_log_engine::Config {
         dir: data_dir.join(format_mark::RAFT),
@@ -39,5 +39,5 @@ pub(crate) fn visit_unapplied_puts(
     }
 
     let log = open_log(&config, data_files).map_err(raft_log_error)?;
-    raftstore::internal::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
+    raftstore::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
 }

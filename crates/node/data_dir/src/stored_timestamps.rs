@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use api_version::ApiVersion;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot as _};
 use futures::lock::Mutex;
 use node_config::{Error, Result};

@@ -3,5 +3,5 @@
 #![allow(clippy::print_stdout, reason = "the output is the document")]
 
 fn main() {
-    println!("{:#}", http_api::internal::openapi_document());
+    println!("{:#}", http_api::openapi_document());
 }

@@ -1,7 +1,7 @@
 //! Reads many keys in batches. The size of a value is unknown until it has arrived, so the batches
 //! start small, and grow only while the values are small.
 
-use client::internal::Gateway;
+use client::Gateway;
 use txn_types::TimeStamp;
 
 use crate::error::Result;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use access::internal::{KeyKind, Need, Role, Roles};
+use access::{KeyKind, Need, Role, Roles};
 use axum::http::HeaderMap;
-use client::internal::Gateway;
-use cluster_control::internal::gap_records;
-use security::internal::{Caller, Rejection};
-use txn_types::internal::reserved::is_reserved;
+use client::Gateway;
+use cluster_control::gap_records;
+use security::{Caller, Rejection};
+use txn_types::reserved::is_reserved;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::error::{ApiError, Code, Result, invalid};

@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures::TryStreamExt as _;
 use hyper::body::{Body as _, Incoming};
 use runtime::Runtime;
-use security::internal::Caller;
+use security::Caller;
 use tokio::sync::Semaphore;
 
 use crate::call::{Authorizer, Call};

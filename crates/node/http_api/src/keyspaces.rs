@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::{Gateway, GroupCommitter, ToolClient};
+use client::{Gateway, GroupCommitter, ToolClient};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use runtime::{Instant, Runtime};

@@ -23,15 +23,11 @@ mod txn;
 mod watch;
 mod wire;
 
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::keyspaces::{KeyLayout, Keyspaces};
-    pub use crate::limits::Limits;
-    pub use crate::listener::{ApiOptions, ApiServer};
-    pub use crate::metrics::all as metrics;
-    pub use crate::openapi::document as openapi_document;
-    pub use crate::origin::is_host_pattern;
-    pub use crate::records::RecordLimits;
-    pub use crate::routes::roles;
-}
+pub use keyspaces::{KeyLayout, Keyspaces};
+pub use limits::Limits;
+pub use listener::{ApiOptions, ApiServer};
+pub use metrics::all as metrics;
+pub use openapi::document as openapi_document;
+pub use origin::is_host_pattern;
+pub use records::RecordLimits;
+pub use routes::roles;

@@ -7,8 +7,7 @@
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use client::internal::Gateway;
-use client::{Scan, Snapshot};
+use client::{Gateway, Scan, Snapshot};
 use futures::{Stream, TryStreamExt as _};
 use schemars::JsonSchema;
 use serde::Serialize;

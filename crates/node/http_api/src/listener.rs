@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{join_all, select};
-use http_port::internal::{Accepted, EventLoop, Http1Limits, accept_all};
+use http_port::{Accepted, EventLoop, Http1Limits, accept_all};
 use hyper::service::service_fn;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
-use security::internal::{Caller, Gate, identity_of};
-use security::{ClientCertificate, HttpAcceptor, HttpVersions, Security};
+use security::{
+    Caller, ClientCertificate, Gate, HttpAcceptor, HttpVersions, Security, identity_of,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;

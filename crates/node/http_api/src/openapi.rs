@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use access::internal::Role;
+use access::Role;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};

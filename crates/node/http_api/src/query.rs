@@ -1,7 +1,6 @@
 //! The query string of a request. Its values are bytes, because they may be keys.
 
-use client::KeySpan;
-use client::internal::TimeSpec;
+use client::{KeySpan, TimeSpec};
 use percent_encoding::percent_decode;
 use txn_types::{KeyRange, TimeStamp};
 

@@ -1,6 +1,6 @@
 //! The table of routes. Dispatch, the OpenAPI document and the reference of roles all read it.
 
-use access::internal::Role;
+use access::Role;
 use axum::http::Method;
 
 use crate::error::{Code, Result};

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use access::internal::Role;
+use access::Role;
 use parking_lot::Mutex;
-use security::internal::Caller;
+use security::Caller;
 use tokio::sync::Semaphore;
 
 use crate::limits::{Limits, SHARES};

@@ -6,7 +6,6 @@ mod backup;
 mod base;
 mod change_feed;
 mod controller;
-mod deprecated;
 mod error;
 mod extra;
 mod file;
@@ -22,7 +21,7 @@ mod resolved_ts;
 mod sections;
 mod share;
 mod sizing;
-mod sys;
+pub mod sys;
 mod tikv;
 mod topics;
 
@@ -30,10 +29,11 @@ pub use api::ApiConfig;
 pub use backup::{BackupConfig, ImportConfig};
 pub use base::{Config, Problem};
 pub use change_feed::{CdcConfig, LogBackupConfig};
+pub use controller::{ConfigController, Persist};
 pub use error::{Error, Result};
 pub use extra::{
     ExtraConfig, ExtraGcConfig, ExtraRaftstoreConfig, ExtraRocksdbConfig, ExtraSecurityConfig,
-    ExtraServerConfig, ExtraSplitConfig,
+    ExtraServerConfig, ExtraSplitConfig, encryption_problems,
 };
 pub use load::Loaded;
 pub use load_split::LoadSplitConfig;
@@ -48,18 +48,6 @@ pub use sections::{
 };
 pub use sizing::RaftEngineConfig;
 pub use sys::raise_open_file_limit;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::controller::{ConfigController, Persist};
-    pub use crate::extra::encryption_problems;
-
-    /// The resources of the machine.
-    pub mod sys {
-        pub use crate::sys::{DiskSpace, cpu_count, disk_space, memory_total, open_file_limit};
-    }
-}
 
 /// The TiKV release whose behaviour clients can rely on; they select features by this version.
 pub const COMPATIBLE_VERSION: &str = "8.5.5";

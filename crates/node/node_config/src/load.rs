@@ -165,7 +165,7 @@ fn mistaken_guard<'a>(key: &str, known: &'a [(String, Value)]) -> Option<&'a str
 
     let is_guard = |name: &&str| name.starts_with("security.") || OTHER_GUARDS.contains(name);
     let guards = Vec::from_iter(known.iter().map(|(name, _)| name.as_str()).filter(is_guard));
-    security::internal::near_miss(key, &guards)
+    security::near_miss(key, &guards)
 }
 
 fn rejection(key: &str, value: &Value) -> Option<String> {

@@ -120,7 +120,7 @@ pub struct EmbeddedEtcdConfig {
 
 impl Default for EmbeddedEtcdConfig {
     fn default() -> Self {
-        let limits = pd::etcd::EtcdLimits::default();
+        let limits = pd_etcd::EtcdLimits::default();
         EmbeddedEtcdConfig {
             quota_backend_bytes: ReadableSize(limits.live_bytes_max as u64),
             history_bytes: ReadableSize(limits.history_bytes_max as u64),
@@ -134,9 +134,9 @@ impl Default for EmbeddedEtcdConfig {
 
 impl EmbeddedEtcdConfig {
     /// Converts these settings to the limits that `pd` uses.
-    pub fn limits(&self) -> pd::etcd::EtcdLimits {
+    pub fn limits(&self) -> pd_etcd::EtcdLimits {
         let bytes = |size: ReadableSize| usize::try_from(size.0).unwrap_or(usize::MAX);
-        pd::etcd::EtcdLimits {
+        pd_etcd::EtcdLimits {
             live_bytes_max: bytes(self.quota_backend_bytes),
             history_bytes_max: bytes(self.history_bytes),
             history_revisions_max: self.history_revisions,
@@ -172,7 +172,7 @@ impl EmbeddedEtcdConfig {
 
 impl Config {
     /// Returns the settings with which the embedded PD founds a cluster.
-    pub fn initial_pd_settings(&self) -> pd::FileSettings {
+    pub fn initial_pd_settings(&self) -> pd_scheduler::FileSettings {
         self.pd_settings(&mut Vec::new(), &mut Vec::new())
     }
 
@@ -181,8 +181,8 @@ impl Config {
         &self,
         warnings: &mut Vec<String>,
         problems: &mut Vec<Problem>,
-    ) -> pd::FileSettings {
-        let mut settings = pd::FileSettings::default();
+    ) -> pd_scheduler::FileSettings {
+        let mut settings = pd_scheduler::FileSettings::default();
         for (section, table) in [
             ("replication", &self.replication),
             ("schedule", &self.schedule),

@@ -14,7 +14,7 @@ pub fn memory_total() -> u64 {
     let machine = std::fs::read_to_string("/proc/meminfo")
         .ok()
         .and_then(|text| meminfo(&text));
-    let group = diagnostics::internal::memory_limit();
+    let group = diagnostics::memory_limit();
     let total = machine.unwrap_or(FALLBACK_MEMORY);
     group.map_or(total, |group| group.min(total))
 }

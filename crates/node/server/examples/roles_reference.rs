@@ -3,5 +3,5 @@
 use std::io::Write as _;
 
 fn main() -> std::io::Result<()> {
-    std::io::stdout().write_all(server::internal::roles_reference().as_bytes())
+    std::io::stdout().write_all(server::roles_reference().as_bytes())
 }

@@ -18,14 +18,14 @@ use prometheus::core::Collector;
 /// ```
 pub fn all() -> Vec<&'static dyn Collector> {
     [
-        store_tasks::internal::metrics::all(),
+        store_tasks::metrics::all(),
         kv::metrics::all(),
         raft_log_engine::metrics::all(),
         raft_transport::metrics::all(),
         raftkv::metrics::all(),
-        change_feed::internal::metrics(),
-        log_backup::internal::metrics(),
-        http_api::internal::metrics(),
+        change_feed::metrics(),
+        log_backup::metrics(),
+        http_api::metrics(),
         storage::metrics::all(),
         gc::metrics::all(),
         service::metrics::all(),

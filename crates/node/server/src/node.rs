@@ -8,16 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use data_dir::internal::{ClusterFile, check_nothing_is_missing};
-use data_dir::{DataDir, Identity};
+use data_dir::{ClusterFile, DataDir, Identity, check_nothing_is_missing};
 use futures::executor::block_on;
 use kv::OnFatal;
-use node_config::internal::ConfigController;
-use node_config::{Config, Error, ExtraConfig, NodeConfig, Result};
+use node_config::{Config, ConfigController, Error, ExtraConfig, NodeConfig, Result};
 use runtime::Runtime;
 use security::Security;
-use store_tasks::NodeEngine;
-use store_tasks::internal::{NodeContext, ShutdownSequence};
+use store_tasks::{NodeContext, NodeEngine, ShutdownSequence};
 
 use crate::features::{Services, access_control};
 use crate::grpc::ServiceFactory;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use access::internal::{HttpRule, Rule, rpc_rules};
+use access::{HttpRule, Rule, rpc_rules};
 
 const HEAD: &str = "# Roles of all calls
 
@@ -28,7 +28,7 @@ pub fn roles_reference() -> String {
         let _ = writeln!(text, "| `{path}` | {} | {form} |", rule.need());
     }
 
-    let of_pd = pd::internal::http_rules().map(|(path, rule)| (path, Some(rule)));
+    let of_pd = pd::http_rules().map(|(path, rule)| (path, Some(rule)));
     text += &http_table("PD", of_pd);
     text += &http_table("the status server", crate::status::rules());
     text + &api_table()
@@ -38,7 +38,7 @@ fn api_table() -> String {
     let mut text =
         "\n## Routes of the HTTP API\n\n| route | role on its keys |\n|---|---|\n".to_owned();
 
-    for (method, path, role) in http_api::internal::roles() {
+    for (method, path, role) in http_api::roles() {
         let role = role.map_or("any".to_owned(), |role| role.to_string());
         text += &format!("| `{method} {path}` | {role} |\n");
     }

@@ -65,7 +65,3 @@ fn armed() -> std::sync::Arc<std::sync::atomic::AtomicBool> {
 pub fn exit(status: i32) -> ! {
     signal_hook::low_level::exit(status)
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `exit`")]
-pub use self::exit as leave;

@@ -10,7 +10,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use api_version::KvFormat;
-use concurrency_manager::internal::tso_view;
 use futures::FutureExt as _;
 use futures::future::Either;
 use grpcio::{RpcStatus, RpcStatusCode};
@@ -18,7 +17,7 @@ use kv::Engine;
 use kvproto::kvrpcpb;
 use lock_manager::LockManager;
 use runtime::{Clock, Instant};
-use security::internal::Caller;
+use security::Caller;
 use storage::{Delivery, MemoryQuota};
 use tracker::{KeyPrefix, RequestInfo, TrackerHandle};
 
@@ -116,7 +115,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             }
 
             if caller.is_enforced()
-                && let Some(view) = tso_view(self.storage.concurrency_manager())
+                && let Some(view) = self.storage.concurrency_manager().tso_view()
             {
                 authorization::limit_lock_ttl(&mut request, caller.rights().roles(), view.latest());
             }

@@ -15,7 +15,7 @@ use grpcio::{
 };
 use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, TikvClient};
 use protobuf::Message;
-use security::internal::Caller;
+use security::Caller;
 
 use crate::metrics;
 use crate::rpc_table::{RPCS, RpcId};

@@ -7,8 +7,9 @@ use std::collections::HashMap;
 
 use codec::number::encode_var_u64;
 use kvproto::kvrpcpb::{KvPair, ScanResponse};
+use mvcc::Row;
 use protobuf::{Message as _, UnknownValues};
-use storage::{Error, Row, ScanRows};
+use storage::{Error, ScanRows};
 
 use crate::errors;
 

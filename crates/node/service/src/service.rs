@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use futures::channel::mpsc;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
@@ -25,7 +25,7 @@ use lock_manager::LockManager;
 use protobuf::Message;
 use raft_transport::{RaftService, reject_stream};
 use runtime::{Clock, Runtime};
-use security::internal::Caller;
+use security::Caller;
 use storage::Storage;
 use tracker::TrackerHandle;
 
@@ -40,9 +40,10 @@ use crate::rpc_table::{self, RpcId};
 use crate::rpcs::{live_rpcs, messages};
 use crate::slow_log::SlowLog;
 use crate::{
-    RaftInbox, ServiceIdentity, SnapshotInbox, batch, feedback, flashback, metrics, pessimistic,
-    pipelined, pushdown, raw, replicas, split, txn,
+    batch, feedback, flashback, metrics, pessimistic, pipelined, pushdown, raw, replicas, split,
+    txn,
 };
+use raft_transport::{RaftInbox, ServiceIdentity, SnapshotInbox};
 
 /// The maximum size of an outgoing message, unless `with_message_bytes_max` overrides it.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -86,7 +87,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
 
 impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     /// Returns the store that this service serves as.
-    #[doc(hidden)]
     pub fn identity(&self) -> ServiceIdentity {
         self.identity
     }
@@ -137,7 +137,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     }
 
     /// Lets `BatchCommands` streams answer a burst of messages with one message.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_grpc_yield(mut self, grpc_yield: GrpcYield) -> Self {
         self.grpc_yield = Some(grpc_yield);
@@ -145,10 +144,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     }
 
     /// Checks the role and the keys of each request.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_access_control(mut self, access: AccessControl) -> Self {
-        raft_transport::internal::set_gate(&mut self.stores, access.gate.clone());
+        raft_transport::set_gate(&mut self.stores, access.gate.clone());
         self.access = Some(access);
         self
     }
@@ -170,10 +168,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     }
 
     /// Writes snapshots through `data_files`. It must precede the snapshot inbox.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_data_files(mut self, data_files: DataFiles) -> Self {
-        raft_transport::internal::set_data_files(&mut self.stores, data_files);
+        raft_transport::set_data_files(&mut self.stores, data_files);
         self
     }
 

@@ -87,7 +87,7 @@ fn millis(nanos: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use test_support::log::logged;
+    use test_tools::log::logged;
     use tracker::{KeyPrefix, RequestInfo, TrackerHandle};
 
     use super::*;

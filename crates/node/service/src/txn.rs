@@ -15,12 +15,13 @@ use kvproto::kvrpcpb::{
     ScanLockResponse, ScanRequest, ScanResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use lock_manager::LockManager;
+use mvcc::ValueEntry;
 use storage::txn::command::TxnCommand;
 use storage::txn::commands::{
     BatchRollback, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit, Prewrite,
     ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
 };
-use storage::{GetCommand, ScanOptions, Storage, ValueEntry};
+use storage::{GetCommand, ScanOptions, Storage};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 

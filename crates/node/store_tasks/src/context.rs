@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
-use data_dir::internal::ClusterFile;
-use data_dir::{DataDir, Identity};
+use data_dir::{ClusterFile, DataDir, Identity};
 use futures::FutureExt as _;
 use futures::future::select;
-use node_config::internal::ConfigController;
-use node_config::{Error, NodeConfig, Result};
+use node_config::{ConfigController, Error, NodeConfig, Result};
 use pd_client::{PdClient, RpcClient};
 use runtime::{JoinHandle, Runtime, Shutdown};
 use security::Security;

@@ -10,7 +10,7 @@ use cluster_control::{
     LockWait, Probe, ProbeRequest, RegionGroup, Replica, Replicas, Request, Response, Step,
     WireRegion, id_digest,
 };
-use data_dir::internal::ClusterFile;
+use data_dir::ClusterFile;
 use futures::future::{BoxFuture, FutureExt as _};
 use kvproto::deadlock::WaitForEntry;
 use kvproto::pdpb::StoreStats;

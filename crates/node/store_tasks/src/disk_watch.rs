@@ -23,7 +23,8 @@ use std::time::Duration;
 use engine_traits::KvEngine as _;
 use futures::future::{Either, select};
 use kv::DiskStatus;
-use node_config::internal::sys::{self, DiskSpace};
+use node_config::sys;
+use node_config::sys::DiskSpace;
 use runtime::{Runtime, Shutdown};
 
 use crate::context::StoreContext;

@@ -17,18 +17,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
-use cluster_control::internal::feeds::FeedStatus;
+use cluster_control::feeds::FeedStatus;
 use cluster_control::store_warnings::StoreWarnings;
-use concurrency_manager::internal::{LocalTso, TsoView, set_tso_view};
-use concurrency_manager::{ConcurrencyManager, LimitSource};
-use data_dir::internal::{ClusterFile, DataEncryption};
+use concurrency_manager::{ConcurrencyManager, LimitSource, LocalTso, TsoView};
+use data_dir::{ClusterFile, DataEncryption};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::future::{Either, pending, select};
 use kv::DiskStatus;
 use kvproto::{metapb, pdpb};
-use node_config::RaftstoreConfig;
-use node_config::internal::sys;
+use node_config::{RaftstoreConfig, sys};
 use pd_client::PdClient;
 use runtime::{Instant, Runtime, Shutdown};
 use security::Security;
@@ -210,7 +208,7 @@ impl<N: NodeEngine> Heartbeats<N> {
     /// Starts the loops; the first heartbeats are sent immediately.
     pub(crate) fn start(self) {
         self.concurrency.set_limit_source(self.limit_source());
-        set_tso_view(&self.concurrency, self.tso_view.clone());
+        self.concurrency.set_tso_view(self.tso_view.clone());
 
         let this = Arc::new(self);
         let spawner = &this.runtime.spawner;
@@ -347,8 +345,7 @@ impl<N: NodeEngine> Heartbeats<N> {
     }
 
     fn warnings(&self) -> StoreWarnings {
-        let lost_writes =
-            raftstore::internal::old_copy::regions_with_lost_writes(self.regions.kv_engine());
+        let lost_writes = raftstore::old_copy::regions_with_lost_writes(self.regions.kv_engine());
         let meta = self.regions.store_meta();
         let stalls = meta.map(|meta| meta.stall_report()).unwrap_or_default();
 
@@ -370,7 +367,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             regions_with_lost_writes: lost_writes.unwrap_or_default(),
             stuck_replicas: stalls.stuck_replicas,
             prepared_merges: stalls.prepared_merges,
-            link_fallbacks: raft_transport::internal::fallbacks(),
+            link_fallbacks: raft_transport::fallbacks(),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use cluster_control::Traffic;
-use node_config::internal::sys;
+use node_config::sys;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{

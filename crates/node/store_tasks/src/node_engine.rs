@@ -15,9 +15,11 @@ use kv::in_memory_locks::LockTableLimits;
 use kv::{DiskStatus, Engine};
 use kvproto::{metapb, pdpb};
 use liveness::Liveness;
-use raftkv::{LoadThresholds, PeerStatus, RaftEngine, SplitConfig};
-use raftstore::{ConsistencyReport, Event, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
-use service::{RaftInbox, SnapshotInbox};
+use raft_transport::{RaftInbox, SnapshotInbox};
+use raftkv::{LoadThresholds, RaftEngine, SplitConfig};
+use raftstore::{
+    ConsistencyReport, Event, LeaderProgress, PeerStatus, RecoveryStep, ReplicaReport, StoreMeta,
+};
 use txn_types::TimeStamp;
 
 /// An event in a region of this store that other components must handle.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
-use concurrency_manager::internal::tso_view;
 use futures::future::select;
 use lock_manager::Detector;
 use node_config::ResolvedTsConfig;
@@ -87,7 +86,7 @@ impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
             return;
         };
 
-        if let Some(view) = tso_view(self.storage.concurrency_manager()) {
+        if let Some(view) = self.storage.concurrency_manager().tso_view() {
             view.observe(now);
         }
 

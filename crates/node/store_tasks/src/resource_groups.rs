@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::select;
-use node_config::internal::sys;
+use node_config::sys;
 use pd_client::RpcClient;
 use resource_control::BackgroundLimits;
 use runtime::{Shutdown, Timer};

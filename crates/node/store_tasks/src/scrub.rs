@@ -9,10 +9,8 @@
 use std::any::Any;
 use std::time::Duration;
 
-use engine_rocks::RocksEngine;
-use engine_rocks::internal::LiveFile;
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
+use engine_rocks::{LiveFile, RocksEngine};
+use engine_traits::{Cf, EngineIterator as _, EngineRange, IterOptions, KvEngine};
 use futures::FutureExt as _;
 use kvproto::metapb::Region;
 use kvproto::raft_serverpb::PeerState;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use api_version::KvFormat;
-use concurrency_manager::internal::TsoView;
+use concurrency_manager::TsoView;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use node_config::Config;

@@ -4,15 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::GrpcControl;
-use cluster_control::internal::access_policy;
+use cluster_control::{GrpcControl, access_policy};
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
 use pd_core::state::PdState;
-use pd_gc::internal::LogAdvancer;
-use pd_gc::{GcWorker, LockResolver};
-use security::internal::{Gate, Recipient};
+use pd_gc::{GcWorker, LockResolver, LogAdvancer};
+use security::{Gate, Recipient};
 
 use crate::instance::PdInstance;
 use crate::members::Group;

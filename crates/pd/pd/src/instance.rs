@@ -18,19 +18,20 @@ use kvproto::pdpb::{
 };
 use parking_lot::Mutex;
 use pd_core::state::PdState;
+use pd_etcd::meta_store::MetaStore;
 use pd_gc::GcReports;
-use pd_meta::meta_store::MetaStore;
-use pd_scheduler::internal::{HeartbeatStream, file_settings, placement_settings, rules, settings};
+use pd_scheduler::{HeartbeatStream, file_settings, placement_settings, rules, settings};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
-use security::internal::Gate;
+use security::Gate;
 use serde_json::{Map, Value};
 
-use crate::health::{self, Report};
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
 use crate::service::{Service, Shared};
-use crate::{Assessment, FileSettings, PdConfig, Result, Stage, members, recovery};
+use crate::{Assessment, PdConfig, Result, Stage, health, members, recovery};
+use pd_health::Report;
+use pd_scheduler::FileSettings;
 
 /// The timeout for the tasks to exit.
 const TASKS_MAX: Duration = Duration::from_secs(2);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, pending, ready, select};
-use http_port::internal::{Accepted, EventLoop, Http1Limits, accept_all};
+use http_port::{Accepted, EventLoop, Http1Limits, accept_all};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
@@ -33,8 +33,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
-use security::HttpAcceptor;
-use security::internal::{CALLER_HEADER, Caller, Gate, Identity, identity_of};
+use security::{CALLER_HEADER, Caller, Gate, HttpAcceptor, Identity, identity_of};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;

@@ -9,7 +9,7 @@ use kvproto::pdpb::Member;
 use pd_core::change::Change;
 use pd_etcd::EtcdState;
 use pd_health::MemberHealth;
-use pd_scheduler::internal::{self as scheduler, documents};
+use pd_scheduler::documents;
 use serde_json::json;
 
 use crate::service::Shared;
@@ -60,7 +60,7 @@ fn priorities_key(cluster_id: u64) -> Vec<u8> {
 pub(crate) fn leader_priorities(
     etcd: &EtcdState,
     cluster_id: u64,
-) -> scheduler::Result<BTreeMap<u64, i32>> {
+) -> pd_scheduler::Result<BTreeMap<u64, i32>> {
     Ok(documents::read(etcd, &priorities_key(cluster_id))?.unwrap_or_default())
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn plan_leader_priority(
     cluster_id: u64,
     member_id: u64,
     priority: i32,
-) -> scheduler::Result<Vec<Change>> {
+) -> pd_scheduler::Result<Vec<Change>> {
     let mut priorities = leader_priorities(etcd, cluster_id)?;
     priorities.insert(member_id, priority);
     documents::plan_put(etcd, priorities_key(cluster_id), &json!(priorities))

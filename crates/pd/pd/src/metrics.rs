@@ -80,7 +80,6 @@ static IS_LEADER: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// Whether this member knows a PD leader.
-#[doc(hidden)]
 pub static HAS_LEADER: LazyLock<IntGauge> = LazyLock::new(|| {
     registered(IntGauge::new(
         "etcd_server_has_leader",
@@ -94,7 +93,6 @@ fn seconds(name: &str, help: &str) -> HistogramOpts {
 }
 
 /// Seconds that a synced write of a member's Raft log takes.
-#[doc(hidden)]
 pub static WAL_FSYNC_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
     let help = "Duration of a synced write to the Raft log of a PD member";
     registered(Histogram::with_opts(seconds(
@@ -104,7 +102,6 @@ pub static WAL_FSYNC_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
 });
 
 /// Seconds of a round trip to another member, by that member's id.
-#[doc(hidden)]
 pub static ROUND_TRIP_SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
     let help = "Round-trip time to another PD member";
     let opts = seconds("etcd_network_peer_round_trip_time_seconds", help);

@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
-use cluster_control::Floors;
 use cluster_control::extension::{Extension as _, StoreProfile};
-use cluster_control::internal::floors::{self, TSO_LAG_MAX_MS};
+use cluster_control::floors::TSO_LAG_MAX_MS;
+use cluster_control::{Floors, floors};
 use futures::future::join_all;
 use kvproto::metapb::Region;
-use pd_core::Reset;
-use pd_core::internal::ID_MARGIN;
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
+use pd_core::{ID_MARGIN, Reset};
 
 use crate::recovery::record_gap;
 use crate::service::Shared;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use pd_core::{Cluster, Oracle, etcd_maintenance};
-use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore, number_value, parse_number};
-use pd_scheduler::internal::Scheduler;
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore, number_value, parse_number};
+use pd_scheduler::Scheduler;
 use runtime::{JoinHandle, Runtime, Shutdown};
 
 use crate::{PdConfig, Result};
@@ -65,7 +65,7 @@ impl Parts {
         // A round over many regions must not delay the Raft heartbeats of this member.
         drop(spawner.spawn_dedicated(
             "pd-schedule",
-            pd_scheduler::internal::run(
+            pd_scheduler::run(
                 scheduler.clone(),
                 cluster.clone(),
                 runtime.clone(),

@@ -9,8 +9,7 @@ use axum::Router;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, Timer, shutdown_pair};
-use security::internal::Gate;
-use security::{ClientCertificate, HttpVersions};
+use security::{ClientCertificate, Gate, HttpVersions};
 use tokio::sync::watch;
 
 use crate::config::split_url;

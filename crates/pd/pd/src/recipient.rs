@@ -5,7 +5,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use security::internal::{RECIPIENT_HEADER, Recipient};
+use security::{RECIPIENT_HEADER, Recipient};
 
 /// Makes all routes of `router` reject the requests that name another recipient than `member`.
 pub fn guard_routes(router: Router, member: Recipient) -> Router {

@@ -8,9 +8,8 @@
 use kvproto::keyspacepb::KeyspaceMeta;
 use kvproto::metapb::{Cluster, Region, Store};
 use kvproto::pdpb::StoreStats;
-use pd_etcd::EtcdChange;
-use pd_meta::meta_store::{MetaBatch, corrupt, number_value, parse_number};
-use pd_meta::{Error, Result};
+use pd_etcd::meta_store::{MetaBatch, corrupt, number_value, parse_number};
+use pd_etcd::{Error, EtcdChange, Result};
 use protobuf::Message;
 use semver::Version;
 
@@ -329,7 +328,7 @@ mod tests {
 
     #[test]
     fn durable_changes_come_back_from_disk() {
-        use pd_meta::meta_store::{EngineMetaStore, MetaStore as _};
+        use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _};
         let engine = engine_mem::MemEngine::new();
         let store = EngineMetaStore::new(engine.clone());
         for change in samples() {

@@ -26,9 +26,8 @@ use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use parking_lot::RwLock;
-use pd_etcd::EtcdLimits;
-use pd_meta::meta_store::{MetaBatch, MetaStore};
-use pd_meta::{Error, FatalHandler, Result};
+use pd_etcd::meta_store::{MetaBatch, MetaStore};
+use pd_etcd::{Error, EtcdLimits, FatalHandler, Result};
 use runtime::{ByteQueue, Clock, JoinHandle, PushError, Runtime, Shutdown, Timer};
 use tokio::sync::watch;
 
@@ -54,7 +53,6 @@ type Done = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// A handle to the metadata. Clones share it.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct Cluster {
     shared: Arc<RwLock<Shared>>,
     jobs: ByteQueue<Job>,

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use pd_etcd::{EtcdChange, EtcdResult, EtcdState};
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, EtcdChange, EtcdResult, EtcdState, Result};
 use runtime::{Instant, Runtime, Shutdown};
 
 use crate::change::Change;

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 
 use crate::change::Change;
 
@@ -171,7 +171,6 @@ impl GcState {
     }
 
     /// Returns the unexpired barriers of all places.
-    #[doc(hidden)]
     pub fn all_live_barriers(&self, now: Moment) -> impl Iterator<Item = (&str, &Barrier)> {
         self.barriers
             .keys()

@@ -3,7 +3,7 @@
 //! Ids come from a window whose end is on disk. A restart continues at the end of the last window,
 //! so an id is never allocated twice, although some are skipped.
 
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 
 /// Ids of one window.
 const WINDOW: u64 = 1000;

@@ -5,10 +5,12 @@
 
 pub(crate) mod bounds;
 
+pub use bounds::bound as keyspace_bound;
+
 use std::collections::{BTreeMap, HashMap};
 
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 
 use crate::change::Change;
 

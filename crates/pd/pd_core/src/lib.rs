@@ -4,13 +4,10 @@
 pub mod change;
 mod clock_lag;
 mod cluster;
-mod deprecated;
-#[doc(hidden)]
 pub mod etcd_maintenance;
 pub mod gc;
 pub mod ids;
 pub mod keyspaces;
-#[doc(hidden)]
 pub mod metrics;
 mod oracle;
 pub mod recovery;
@@ -22,15 +19,7 @@ pub mod tso;
 pub mod version;
 
 pub use cluster::Cluster;
-pub use oracle::{Oracle, Reset};
+pub use oracle::{BOUND_KEY as TSO_BOUND_KEY, Oracle, Reset};
 
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::keyspaces::bounds::bound as keyspace_bound;
-    pub use crate::oracle::BOUND_KEY as TSO_BOUND_KEY;
-    pub use crate::state::gc::saved_safe_point_key;
-
-    /// The ids that PD skips when it continues from a stale copy of its data, or from none.
-    pub const ID_MARGIN: u64 = 100_000_000;
-}
+/// The ids that PD skips when it continues from a stale copy of its data, or from none.
+pub const ID_MARGIN: u64 = 100_000_000;

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::internal::tso_pauses::TsoPauses;
+use cluster_control::tso_pauses::TsoPauses;
 use fail::fail_point;
 use futures::future::{Either, select};
 use futures::lock::Mutex as TaskMutex;
 use parking_lot::Mutex;
-use pd_meta::meta_store::{MetaBatch, MetaStore, corrupt, number_value, parse_number};
-use pd_meta::{Error, FatalHandler, Result};
+use pd_etcd::meta_store::{MetaBatch, MetaStore, corrupt, number_value, parse_number};
+use pd_etcd::{Error, FatalHandler, Result};
 use runtime::{Instant, JoinHandle, Runtime, Shutdown};
 
 use crate::clock_lag::{ClockLag, Lag};
@@ -39,7 +39,6 @@ const RESET_GAP_MS: u64 = 24 * 3600 * 1000;
 
 /// The targets that a reset accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Reset {
     /// Targets above the current timestamp by less than 1 day.
     Near,
@@ -76,7 +75,6 @@ fn first_timestamp(physical: u64, now_ms: u64) -> Timestamp {
 }
 
 /// The running TSO, with its persisted bound.
-#[doc(hidden)]
 pub struct Oracle {
     tso: Mutex<Tso>,
     /// Held from planning a bound until it is on disk, so that a lower bound never overwrites a
@@ -350,7 +348,7 @@ impl Oracle {
 #[cfg(test)]
 mod tests {
     use engine_mem::MemEngine;
-    use pd_meta::meta_store::EngineMetaStore;
+    use pd_etcd::meta_store::EngineMetaStore;
     use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
     use super::*;

@@ -4,13 +4,13 @@
 //! above every known value, by a margin that exceeds what a survivor can have missed.
 
 use cluster_control::Floors;
-use cluster_control::internal::tso_pauses::TsoPauses;
+use cluster_control::tso_pauses::TsoPauses;
 use kvproto::metapb::Cluster;
-use pd_meta::meta_store::{MetaBatch, MetaStore, number_value, parse_number};
-use pd_meta::{Error, Result};
+use pd_etcd::meta_store::{MetaBatch, MetaStore, number_value, parse_number};
+use pd_etcd::{Error, Result};
 
+use crate::ID_MARGIN;
 use crate::change::{CLUSTER, Change, ID_WINDOW};
-use crate::internal::ID_MARGIN;
 use crate::keyspaces::default_keyspace;
 use crate::oracle::{BOUND_KEY, PAUSES_KEY};
 use crate::state::MAX_PEER_COUNT;

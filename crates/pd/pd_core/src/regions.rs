@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use kvproto::metapb::{Peer, PeerRole, Region};
 use kvproto::pdpb::{PeerStats, RegionHeartbeatRequest};
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 
 /// Bytes of a key in an error.
 const SHOWN_BYTES: usize = 64;
@@ -438,7 +438,6 @@ pub fn before_end(key: &[u8], end: &[u8]) -> bool {
 }
 
 /// Returns a counter that changes with everything that affects placement, except region sizes.
-#[doc(hidden)]
 pub fn placement_changes(regions: &RegionTree) -> u64 {
     regions.moves
 }

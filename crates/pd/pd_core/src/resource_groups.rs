@@ -7,8 +7,7 @@
 
 use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use kvproto::resource_manager::{GroupMode, ResourceGroup};
-use pd_etcd::{EtcdChange, EtcdState};
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, EtcdChange, EtcdState, Result};
 use protobuf::Message as _;
 use serde_json::{Value, json};
 

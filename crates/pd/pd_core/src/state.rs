@@ -5,10 +5,11 @@
 pub(crate) mod gc;
 mod load;
 
+pub use gc::saved_safe_point_key;
+
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};
 use kvproto::pdpb::{RegionHeartbeatRequest, SplitID, StoreStats};
-use pd_etcd::EtcdState;
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, EtcdState, Result};
 
 pub use gc::Caller;
 
@@ -439,7 +440,6 @@ fn check_first_region(store: &Store, region: &Region) -> Result<()> {
 
 /// Plans removing a store: immediately if it has no replicas, otherwise after they have moved.
 /// Moving them requires as many other stores as its regions have replicas.
-#[doc(hidden)]
 pub fn plan_leave_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
     let others = state.stores.iter().map(|info| &info.store).filter(|other| {
         other.get_id() != store_id && other.get_state() == StoreState::Up && !is_removed(other)
@@ -466,7 +466,6 @@ pub fn plan_leave_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
 
 /// Plans marking an empty offline store as tombstone. Returns no changes unless the store is
 /// certainly empty: while some keys are in no known region, their replicas may be on any store.
-#[doc(hidden)]
 pub fn plan_bury_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
     let info = find_store(&state.stores, store_id)?;
     let leaves = info.store.get_state() == StoreState::Offline && !is_removed(&info.store);
@@ -484,7 +483,6 @@ pub fn plan_bury_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
 
 /// Returns whether a heartbeat would be accepted and change nothing, like that of a hibernated
 /// region.
-#[doc(hidden)]
 pub fn knows_already(state: &PdState, heartbeat: &RegionHeartbeatRequest) -> bool {
     let planned = state.plan_region_heartbeat(heartbeat.clone());
     let Ok([Change::RegionSeen(info)]) = planned.as_deref() else {

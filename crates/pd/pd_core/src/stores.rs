@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cluster_control::extension::{Extension as _, StoreProfile};
 use kvproto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use kvproto::pdpb::StoreStats;
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 use semver::Version;
 
 use crate::change::Change;
@@ -414,7 +414,6 @@ fn merged_labels(mut labels: Vec<StoreLabel>, more: Vec<StoreLabel>) -> Vec<Stor
 }
 
 /// Returns the store with this id, or fails if there is none.
-#[doc(hidden)]
 pub fn find_store(stores: &Stores, store_id: u64) -> Result<&StoreInfo> {
     let missing = || Error::EntryNotFound(format!("store {store_id} not found"));
     let found = stores.get(store_id).filter(|it| !is_purged(&it.store));
@@ -422,7 +421,6 @@ pub fn find_store(stores: &Stores, store_id: u64) -> Result<&StoreInfo> {
 }
 
 /// Plans cancelling the removal of a store.
-#[doc(hidden)]
 pub fn plan_store_up(stores: &Stores, store_id: u64) -> Result<Vec<Change>> {
     let mut store = stores.check_alive(store_id)?.store.clone();
     if store.get_state() == StoreState::Up {

@@ -1,6 +1,6 @@
 //! Store and cluster versions: semantic versions, parsed as leniently as stores require.
 
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 use semver::Version;
 
 /// Parses a store's version. A leading `v` is allowed, and an empty string means 1.0.0.

@@ -4,9 +4,9 @@
 //! big-endian, so that reading in key order replays history. All records of a transaction are in
 //! one batch.
 
+use crate::meta_store::{MetaBatch, corrupt, number_value, parse_number};
+use crate::{Error, Result};
 use kvproto_messages::mvccpb::{Event, Event_EventType, KeyValue};
-use pd_meta::meta_store::{MetaBatch, corrupt, number_value, parse_number};
-use pd_meta::{Error, Result};
 use protobuf::Message as _;
 use runtime::Instant;
 

@@ -99,7 +99,6 @@ impl EtcdState {
 }
 
 /// Returns the approximate size of an event.
-#[doc(hidden)]
 pub fn event_bytes(event: &Event) -> usize {
     let weigh = |kv: &kvproto_messages::mvccpb::KeyValue| {
         write_bytes(kv.get_key().len(), kv.get_value().len())

@@ -2,18 +2,22 @@
 #![doc = include_str!("../README.md")]
 
 mod change;
+mod error;
+mod etcd_error;
 mod events;
 mod key_range;
 mod lease;
+pub mod meta_store;
 mod range;
 mod store;
 mod txn;
 
 pub use change::{EtcdChange, KeyWrite, Position};
+pub use error::{Error, FatalHandler, Result};
+pub use etcd_error::{EtcdError, EtcdResult};
 pub use events::{EventBatch, WatchFilter, event_bytes};
 pub use key_range::{Bounds, KeyRange};
 pub use lease::{Lease, Leases};
-pub use pd_meta::{EtcdError, EtcdResult};
 pub use store::{EtcdLimits, EtcdState};
 pub use txn::txn_writes;
 

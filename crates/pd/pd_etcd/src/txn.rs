@@ -72,7 +72,6 @@ impl EtcdState {
 }
 
 /// Returns whether a transaction can write. A read-only one does not need the writer task.
-#[doc(hidden)]
 pub fn txn_writes(request: &TxnRequest) -> bool {
     let ops = request.get_success().iter().chain(request.get_failure());
     ops.into_iter().any(|op| match &op.request {

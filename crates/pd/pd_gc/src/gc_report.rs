@@ -19,7 +19,6 @@ const CLIENT_BYTES_MAX: usize = 128;
 
 /// The last GC run and the last GC client. Clones share them.
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct GcReports(Arc<Mutex<Seen>>);
 
 #[derive(Default)]

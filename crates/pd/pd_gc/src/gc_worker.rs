@@ -41,7 +41,7 @@ use pd_core::change::Change;
 use pd_core::gc::{Moment, NULL_KEYSPACE, Points};
 use pd_core::state::PdState;
 use pd_core::{Cluster, Oracle};
-use pd_meta::Result;
+use pd_etcd::Result;
 use runtime::{Instant, Runtime, Shutdown};
 
 use crate::clock_jumps::ClockJumps;
@@ -55,7 +55,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The GC schedule.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Schedule {
     /// How long old versions stay readable; 0 leaves GC to clients.
     pub life_time: Duration,
@@ -66,11 +65,9 @@ pub struct Schedule {
 }
 
 /// The current schedule. The worker sees a change at its next check, within 60 s.
-#[doc(hidden)]
 pub type SharedSchedule = Arc<Mutex<Schedule>>;
 
 /// The task that runs GC.
-#[doc(hidden)]
 pub struct GcWorker {
     pub schedule: SharedSchedule,
     pub cluster: Cluster,
@@ -181,7 +178,7 @@ impl GcWorker {
         target: u64,
         now: Moment,
     ) -> std::result::Result<Option<GcOutcome>, String> {
-        let text = |error: pd_meta::Error| error.to_string();
+        let text = |error: pd_etcd::Error| error.to_string();
         let begin = move |state: &PdState| state.plan_gc_begin(target, now);
         let Some(txn_safe_point) = self.cluster.mutate(begin).await.map_err(text)? else {
             return Ok(None);
@@ -231,7 +228,6 @@ impl Backlog {
 }
 
 /// Takes GC back from the client that claimed it. Returns whether a client had.
-#[doc(hidden)]
 pub async fn reclaim(cluster: &Cluster) -> Result<bool> {
     let plan = |state: &PdState| {
         let claimed = state.gc().is_claimed();

@@ -7,15 +7,9 @@ mod gc_report;
 mod gc_worker;
 mod lock_resolver;
 mod log_advancer;
-#[doc(hidden)]
 pub mod metrics;
 
 pub use gc_report::GcReports;
 pub use gc_worker::{GcWorker, Schedule, SharedSchedule, reclaim};
 pub use lock_resolver::LockResolver;
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::log_advancer::{LogAdvancer, LogTask};
-}
+pub use log_advancer::{LogAdvancer, LogTask};

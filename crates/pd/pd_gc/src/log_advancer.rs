@@ -10,10 +10,11 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::LockCollector;
-use cluster_control::internal::gap_records::{self, Gap};
-use cluster_control::internal::log_task::{self, ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
-use cluster_control::internal::range_checkpoints::RangeCheckpoints;
+use client::LockCollector;
+use cluster_control::gap_records::Gap;
+use cluster_control::log_task::{ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
+use cluster_control::range_checkpoints::RangeCheckpoints;
+use cluster_control::{gap_records, log_task};
 use futures::future::select;
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::Environment;
@@ -31,8 +32,7 @@ use pd_core::{Cluster, Oracle};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, Runtime, Shutdown};
 use security::Security;
-use txn_types::internal::user_keys_in;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, user_keys_in};
 
 use crate::lock_resolver::grpc::GrpcStores;
 
@@ -225,7 +225,7 @@ impl LogAdvancer {
         select(stop.wait(), Box::pin(work)).await;
     }
 
-    async fn tick(&self, advancing: &mut Option<Advancing>) -> pd_meta::Result<()> {
+    async fn tick(&self, advancing: &mut Option<Advancing>) -> pd_etcd::Result<()> {
         let moment = self.oracle.moment();
         self.apply_if_any(move |state| plan_release_of_stores(state, moment))
             .await?;
@@ -287,7 +287,7 @@ impl LogAdvancer {
         Ok(())
     }
 
-    async fn publish(&self, task: LogTask, checkpoint: TimeStamp) -> pd_meta::Result<()> {
+    async fn publish(&self, task: LogTask, checkpoint: TimeStamp) -> pd_etcd::Result<()> {
         let now = self.oracle.moment();
 
         let plan = move |state: &PdState| {
@@ -317,7 +317,7 @@ impl LogAdvancer {
     }
 
     /// Deletes the barrier of this advancer. An earlier leader may have set it.
-    async fn release_gc(&self) -> pd_meta::Result<()> {
+    async fn release_gc(&self) -> pd_etcd::Result<()> {
         let plan = |state: &PdState| {
             let planned = state
                 .gc()
@@ -331,8 +331,8 @@ impl LogAdvancer {
     /// Most ticks plan no change, and then do not wait for PD's writer.
     async fn apply_if_any(
         &self,
-        plan: impl Fn(&PdState) -> pd_meta::Result<Vec<Change>> + Send + 'static,
-    ) -> pd_meta::Result<()> {
+        plan: impl Fn(&PdState) -> pd_etcd::Result<Vec<Change>> + Send + 'static,
+    ) -> pd_etcd::Result<()> {
         if self.cluster.read(&plan)?.is_empty() {
             return Ok(());
         }
@@ -399,7 +399,7 @@ impl LogAdvancer {
 
 /// Records that a gap has ended the window of the latest base. The gap's own record is deleted once
 /// GC has passed it.
-fn plan_loss_of_base(state: &PdState) -> pd_meta::Result<Vec<Change>> {
+fn plan_loss_of_base(state: &PdState) -> pd_etcd::Result<Vec<Change>> {
     let Some(task) = LogTask::of(state) else {
         return Ok(Vec::new());
     };
@@ -418,7 +418,7 @@ fn plan_loss_of_base(state: &PdState) -> pd_meta::Result<Vec<Change>> {
 }
 
 /// Deletes the barriers of removed stores, and of those that were down when the task was stopped.
-fn plan_release_of_stores(state: &PdState, now: Moment) -> pd_meta::Result<Vec<Change>> {
+fn plan_release_of_stores(state: &PdState, now: Moment) -> pd_etcd::Result<Vec<Change>> {
     let has_task = LogTask::of(state).is_some();
     let is_needed = |id: &str| {
         let store = log_task::store_of_barrier(id).and_then(|id| state.stores().get(id));

@@ -10,8 +10,7 @@ use kvproto::pdpb::{GetMembersRequest, GetMembersResponse, PdClient};
 use parking_lot::Mutex;
 use protobuf::Message;
 use raft_transport::BYTES;
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 
 /// An RPC of any service, with opaque messages.
 pub(crate) type AnyMethod = Method<Vec<u8>, Vec<u8>>;

@@ -1,7 +1,7 @@
 //! The states of a metadata engine (empty, standalone PD, group member), and the conversion from
 //! standalone to member.
 //!
-//! A standalone PD keeps its keys under `pd/` (see `pd::meta_store`). A member keeps them as region
+//! A standalone PD keeps its keys under `pd/` (see `pd_etcd::meta_store`). A member keeps them as region
 //! data, behind the prefix `z`. A member stores its identity under `pd/cluster_id`, in a format
 //! version that a standalone PD rejects, because a standalone PD would not see the group's
 //! committed state.
@@ -14,8 +14,8 @@ use std::path::Path;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
-use pd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END, open, seal};
 use pd::{Error, Result};
+use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END, open, seal};
 
 use crate::member::put_initial_region;
 use crate::records::{self, OUTER};
@@ -38,7 +38,7 @@ pub(crate) fn identity(engine: &impl KvEngine) -> Result<Option<Identity>> {
     let Some(value) = engine.get(Cf::Default, &key())? else {
         return Ok(None);
     };
-    if value.first() == Some(&pd::meta_store::VERSION) {
+    if value.first() == Some(&pd_etcd::meta_store::VERSION) {
         return Ok(None);
     }
     let payload = open(VERSION, CLUSTER_ID, &value)?;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use pd::change::Change;
-use pd::meta_store::{MetaBatch, MetaStore};
 use pd::{Error, Result};
+use pd_core::change::Change;
+use pd_etcd::meta_store::{MetaBatch, MetaStore};
 use runtime::Clock;
 
 const KEY: &[u8] = b"fence";
@@ -157,9 +157,9 @@ impl FenceRequests {
 mod tests {
     use engine_mem::MemEngine;
     use futures::executor::block_on;
-    use pd::gc::{Barrier, FOREVER, Moment, NULL_KEYSPACE, Place};
-    use pd::meta_store::EngineMetaStore;
-    use pd::state::PdState;
+    use pd_core::gc::{Barrier, FOREVER, Moment, NULL_KEYSPACE, Place};
+    use pd_core::state::PdState;
+    use pd_etcd::meta_store::EngineMetaStore;
     use test_case::test_case;
 
     use super::*;

@@ -14,7 +14,7 @@ use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::{BoxError, Router};
-use cluster_control::internal::{CREATE_KEYSPACE, access_policy};
+use cluster_control::{CREATE_KEYSPACE, access_policy};
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
@@ -24,12 +24,10 @@ use grpcio::{
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use pd::internal::guard_routes;
-use pd::{Backend, PdConfig, Result, rpc_table};
+use pd::{Backend, PdConfig, Result, guard_routes, rpc_table};
 use runtime::{Runtime, Timer};
-use security::Security;
-use security::internal::{
-    CALLER_HEADER, Caller, Gate, RECIPIENT_HEADER, Recipient, fallback_addresses,
+use security::{
+    CALLER_HEADER, Caller, Gate, RECIPIENT_HEADER, Recipient, Security, fallback_addresses,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -2,23 +2,22 @@
 //!
 //! A member's metadata is copied to the standalone key space, and its whole Raft log is applied to
 //! the copy: any entry may have been acknowledged. One synced write then makes the copy valid,
-//! marks all former members as removed, and raises the ids and the TSO (`pd::restore`). Until then
+//! marks all former members as removed, and raises the ids and the TSO (`pd_core::recovery`). Until then
 //! the member is unchanged.
 
 use std::path::Path;
 
 use cluster_control::Floors;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use kvproto::eraftpb::EntryType;
 use kvproto::metapb::PeerRole;
 use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
 use kvproto::raft_serverpb::PeerState;
-use pd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END};
 use pd::{Error, Result};
+use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END};
 use protobuf::Message as _;
-use raft_log_engine::RaftLog as _;
-use raft_log_engine::internal::open_log;
+use raft_log_engine::{RaftLog as _, open_log};
 use raftstore::states;
 use runtime::Runtime;
 
@@ -59,12 +58,13 @@ pub(crate) fn new_cluster(
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
         apply_log(engine, dir, data_files)?;
-    } else if !pd::restore::is_bootstrapped(&standalone)? {
+    } else if !pd_core::recovery::is_bootstrapped(&standalone)? {
         // Otherwise this is the metadata that an earlier request has just recovered.
         directory::wipe(engine)?;
     }
 
-    let mut last = pd::restore::plan(&standalone, cluster_id, floors, runtime.clock.unix_millis())?;
+    let mut last =
+        pd_core::recovery::plan(&standalone, cluster_id, floors, runtime.clock.unix_millis())?;
     for (key, value) in standalone.scan(records::MEMBER)? {
         records::leave(&mut last, records::parse(&key, &value)?.get_member_id());
     }

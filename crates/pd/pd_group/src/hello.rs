@@ -9,7 +9,7 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::{Error, Result, rpc};
 use kvproto::pdpb::Member;
-use security::internal::Recipient;
+use security::Recipient;
 use serde::{Deserialize, Serialize};
 
 use crate::channels::{Channels, address};

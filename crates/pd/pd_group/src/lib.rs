@@ -4,7 +4,6 @@
 mod announcement;
 mod channels;
 mod contacts;
-mod deprecated;
 mod directory;
 mod fence;
 mod follower;
@@ -30,18 +29,11 @@ mod transfer_api;
 mod transport;
 mod watchdog;
 
-pub use deprecated::*;
 pub use member::{ELECTION_TIMEOUT, Member, Start, bootstrap};
+pub use member_dir::{check_metadata_exists, verify_member_log};
 pub use removed::others_if_removed;
 pub use server::{Host, MEMBERS, MEMBERS_MAX, NOT_A_MEMBER, Options, Server, Startup, members_at};
-pub use settings::OnlineSettings;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::member_dir::{check_metadata_exists, verify_member_log};
-    pub use crate::settings::latest_timestamp;
-}
+pub use settings::{OnlineSettings, latest_timestamp};
 
 /// Converts a raftstore error to a PD error.
 fn from_raft_error(error: raftstore::Error) -> pd::Error {

@@ -15,8 +15,8 @@ use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::future::{FutureExt as _, ready};
 use kvproto::metapb::Store;
-use pd::meta_store::{EngineMetaStore, MetaStore as _};
 use pd::{Error, Result};
+use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _};
 use protobuf::Message as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -77,8 +77,8 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
 
     let had_replica = force::has_replica(roster.engine())?;
     let metadata = metadata(roster.engine())?;
-    let has_metadata = pd::restore::is_bootstrapped(&metadata)?;
-    let floors = pd::restore::stored_floors(&metadata)?.max(roster.local.floors());
+    let has_metadata = pd_core::recovery::is_bootstrapped(&metadata)?;
+    let floors = pd_core::recovery::stored_floors(&metadata)?.max(roster.local.floors());
 
     let fence = fence::token(&metadata)?;
     let copy_id = transfer_api::copy_id(&metadata)?;
@@ -86,7 +86,7 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
     let stores = metadata.scan(b"store/")?.into_iter();
     let status_addresses: Vec<String> = stores
         .filter_map(|(_, value)| Store::parse_from_bytes(&value).ok())
-        .filter(|store| !pd::stores::is_gone(store) && !store.get_status_address().is_empty())
+        .filter(|store| !pd_core::stores::is_gone(store) && !store.get_status_address().is_empty())
         .map(|mut store| store.take_status_address())
         .collect();
 
@@ -171,7 +171,7 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
     let metadata = metadata(roster.engine())?;
     let (ours, has_metadata) = (
         roster.identity.cluster_id,
-        pd::restore::is_bootstrapped(&metadata)?,
+        pd_core::recovery::is_bootstrapped(&metadata)?,
     );
     // A new standalone PD has drawn an id that no store knows yet.
     let is_new =
@@ -197,7 +197,7 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
     }
     check_quorum_is_lost(roster).await?;
     // Rejects floors that are out of range, while nothing has changed yet.
-    pd::restore::plan(&metadata, cluster_id, floors, 0)?;
+    pd_core::recovery::plan(&metadata, cluster_id, floors, 0)?;
 
     // The checks above say nothing about the PD that an earlier request is starting.
     if roster.is_forced.swap(true, Ordering::SeqCst) {

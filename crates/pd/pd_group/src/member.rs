@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{KvEngine, WriteBatch, WriteOptions};
 use futures::future::{Either, select};
 use kvproto::metapb::{Peer, Region};

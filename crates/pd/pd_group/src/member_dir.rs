@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use data_files::internal::{DataFiles, Obsolete, remove_if_empty};
+use data_files::{DataFiles, Obsolete, remove_if_empty};
 use engine_traits::KvEngine;
 use pd::{Error, Result};
-use raft_log_engine::internal::{LogOwner, remove_log, verify_log};
+use raft_log_engine::{LogOwner, remove_log, verify_log};
 use raftstore::states;
 
 use crate::directory::{Identity, file_error};

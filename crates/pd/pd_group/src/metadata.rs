@@ -12,8 +12,8 @@ use engine_traits::{Cf, KvEngine};
 use futures::executor::block_on;
 use futures::future::{BoxFuture, FutureExt as _};
 use kv::{Engine as _, Modify, Snapshot as _, SnapshotContext, WriteData, WriteOutcome};
-use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore};
 use pd::{Error, Result};
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore};
 use raftkv::RaftEngine;
 use txn_types::Key;
 

@@ -6,8 +6,8 @@
 use engine_traits::{Cf, KvEngine, WriteBatch};
 use kvproto::bounded;
 use kvproto::pdpb::Member;
-use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use pd::{Error, Result};
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use protobuf::Message as _;
 
 /// The prefix of all metadata keys in a member's engine, where they are region data.

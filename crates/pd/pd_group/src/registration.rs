@@ -11,7 +11,7 @@ use grpcio::{
     WriteFlags,
 };
 use kvproto::pdpb::{GetMembersResponse, Member};
-use security::internal::{Caller, Recipient};
+use security::{Caller, Recipient};
 
 use crate::channels::{Channels, any_method, bytes_of, request_of};
 use crate::removed::Rejection;

@@ -21,9 +21,10 @@ use parking_lot::Mutex;
 use pd::Result;
 use pd::metrics::ROUND_TRIP_SECONDS;
 use raft_transport::{Addresses, InboxFull, NoAddress, RaftInbox, RaftReports, SnapshotEnd};
-use raftkv::{Inbox, PeerStatus, RaftEngine};
+use raftkv::{Inbox, RaftEngine};
+use raftstore::PeerStatus;
 use runtime::{Clock, Instant};
-use security::internal::Recipient;
+use security::Recipient;
 
 use crate::channels::address;
 use crate::contacts::Contacts;

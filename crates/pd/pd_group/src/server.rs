@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
 use cluster_control::Floors;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use grpcio::{EnvBuilder, Environment};
 use kvproto::{metapb, pdpb};
-use pd::{Error, FileSettings, PdConfig, Result};
+use pd::{Error, PdConfig, Result};
+use pd_scheduler::FileSettings;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
 use security::Security;
 
@@ -67,17 +68,14 @@ pub trait Host: Send + Sync {
 
     /// Returns the highest known generation of each store's data directory, by store id. A
     /// generation is a counter that only the restore of an old copy lowers.
-    #[doc(hidden)]
     fn generations(&self) -> BTreeMap<u64, u64> {
         BTreeMap::new()
     }
 
     /// Records a generation that another member knows.
-    #[doc(hidden)]
     fn record_generation(&self, _store_id: u64, _generation: u64) {}
 
     /// Returns whether a recorded generation shows that the starting server has an old copy.
-    #[doc(hidden)]
     fn is_old_copy(&self) -> bool {
         false
     }
@@ -101,7 +99,6 @@ pub struct Startup {
     /// Whether an embedded server leaves its client port closed until it becomes a member.
     pub defers_port: bool,
     /// Opens the files of the Raft log and of snapshots.
-    #[doc(hidden)]
     pub data_files: DataFiles,
 }
 

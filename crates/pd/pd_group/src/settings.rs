@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvproto::metapb::Region;
 use parking_lot::Mutex;
 use pd::PdInstance;
-use pd::etcd::EtcdLimits;
+use pd_etcd::EtcdLimits;
 
 /// Changes the settings of the current PD instance and of later ones. Clones share their state.
 #[derive(Clone, Default)]
@@ -71,5 +71,5 @@ impl OnlineSettings {
 #[must_use]
 pub fn latest_timestamp(handle: &OnlineSettings) -> Option<u64> {
     let instance = handle.state.lock().instance.upgrade()?;
-    Some(pd::internal::latest_timestamp(&instance))
+    Some(pd::latest_timestamp(&instance))
 }

@@ -90,7 +90,7 @@ mod tests {
     use futures::future::{FutureExt as _, ready};
     use grpcio::{Environment, ServerBuilder, ServerCredentials};
     use kvproto::pdpb::Member;
-    use pd::meta_store::{MetaBatch, MetaStore as _};
+    use pd_etcd::meta_store::{MetaBatch, MetaStore as _};
     use security::Security;
 
     use super::*;

@@ -9,9 +9,9 @@ use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::routing::{get, post};
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
-use pd::change::Change;
-use pd::meta_store::{MetaBatch, MetaStore};
 use pd::{Error, Result};
+use pd_core::change::Change;
+use pd_etcd::meta_store::{MetaBatch, MetaStore};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

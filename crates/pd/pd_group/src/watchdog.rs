@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use engine_traits::KvEngine;
-use pd::meta_store::MetaStore;
+use pd_etcd::meta_store::MetaStore;
 use raftkv::RaftEngine;
 use runtime::Timer;
 

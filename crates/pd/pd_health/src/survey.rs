@@ -7,7 +7,7 @@ use cluster_control::store_warnings::{ProcessUsage, StoreWarnings};
 use cluster_control::{Probe, RegionGroup};
 use kvproto::metapb::{Store, StoreState};
 use kvproto::pdpb::StoreStats;
-use pd_scheduler::internal::{CorruptDocument, RuleStatus};
+use pd_scheduler::{CorruptDocument, RuleStatus};
 use placement::Settings;
 use serde::{Deserialize, Serialize};
 

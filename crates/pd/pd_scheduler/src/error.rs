@@ -23,7 +23,7 @@ pub enum Error {
     Corrupt(CorruptDocument),
     /// PD's metadata has rejected a read or a write.
     #[error(transparent)]
-    Metadata(#[from] pd_meta::Error),
+    Metadata(#[from] pd_etcd::Error),
 }
 
 /// A value in the etcd store that is not the JSON document that its key should have.
@@ -50,14 +50,14 @@ impl From<pd_etcd::EtcdError> for Error {
 }
 
 /// `pd` derives the HTTP status code and the gRPC error type from the resulting variant.
-impl From<Error> for pd_meta::Error {
-    fn from(error: Error) -> pd_meta::Error {
+impl From<Error> for pd_etcd::Error {
+    fn from(error: Error) -> pd_etcd::Error {
         match error {
-            Error::InvalidArgument(text) => pd_meta::Error::InvalidArgument(text),
-            Error::Rejected(text) => pd_meta::Error::Refused(text),
-            Error::NotFound(text) => pd_meta::Error::EntryNotFound(text),
-            Error::RegionNotFound(_) => pd_meta::Error::RegionNotFound(error.to_string()),
-            Error::Corrupt(document) => pd_meta::Error::Damaged {
+            Error::InvalidArgument(text) => pd_etcd::Error::InvalidArgument(text),
+            Error::Rejected(text) => pd_etcd::Error::Refused(text),
+            Error::NotFound(text) => pd_etcd::Error::EntryNotFound(text),
+            Error::RegionNotFound(_) => pd_etcd::Error::RegionNotFound(error.to_string()),
+            Error::Corrupt(document) => pd_etcd::Error::Damaged {
                 detail: format!("{}; {}", document.reason, document.remedy()),
                 key: document.key,
             },

@@ -16,11 +16,11 @@ pub enum Error {
     },
     /// This project's PD cannot read or hold the data.
     #[error(transparent)]
-    Metadata(#[from] pd_meta::Error),
+    Metadata(#[from] pd_etcd::Error),
 }
 
-impl From<pd_scheduler::internal::Error> for Error {
-    fn from(error: pd_scheduler::internal::Error) -> Error {
+impl From<pd_scheduler::Error> for Error {
+    fn from(error: pd_scheduler::Error) -> Error {
         Error::Metadata(error.into())
     }
 }

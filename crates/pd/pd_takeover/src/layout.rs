@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_control::internal::STORE_GENERATION_PREFIX;
-use pd_scheduler::internal::format::or_empty;
-use pd_scheduler::internal::store_settings::Limit;
+use cluster_control::STORE_GENERATION_PREFIX;
+use pd_scheduler::format::or_empty;
+use pd_scheduler::store_settings::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

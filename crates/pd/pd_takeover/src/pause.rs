@@ -1,8 +1,8 @@
 //! The time in which no PD serves, and so no service can renew its GC barrier.
 
+use crate::Writes;
 use crate::dump::Dump;
 use crate::error::Result;
-use crate::internal::Writes;
 use crate::layout::{self, SafePoint};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;

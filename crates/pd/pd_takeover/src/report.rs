@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pd_core::gc::GC_WORKER;
-use pd_scheduler::internal::format::{or_empty, parse_duration};
-use pd_scheduler::internal::placement_settings::has_effect;
-use pd_scheduler::internal::rules::Bundle;
-use pd_scheduler::internal::{region_labels, settings};
+use pd_scheduler::format::{or_empty, parse_duration};
+use pd_scheduler::placement_settings::has_effect;
+use pd_scheduler::rules::Bundle;
+use pd_scheduler::{region_labels, settings};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

@@ -4,7 +4,6 @@
 mod balance;
 mod build;
 mod cluster;
-mod deprecated;
 mod evict;
 mod explain;
 mod fit;
@@ -26,7 +25,6 @@ mod scatter;
 mod step;
 
 pub use cluster::{ClusterView, Peer, Region, Role, Settings, Store, StoreState};
-pub use deprecated::*;
 pub use explain::{Explanation, RuleFit};
 pub use hot::{HotRegions, RegionLoad};
 pub use index::IndexedView;

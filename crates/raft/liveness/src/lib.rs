@@ -2,7 +2,6 @@
 #![doc = include_str!("../README.md")]
 
 mod activity;
-mod deprecated;
 mod granted;
 mod heartbeats;
 mod messages;
@@ -13,7 +12,6 @@ mod settings;
 mod store;
 mod watchdog;
 
-pub use deprecated::*;
 pub use heartbeats::{HeartbeatError, Transport, run};
 pub use messages::{Heartbeat, HeartbeatResponse};
 pub use received::Supporter;

@@ -103,7 +103,6 @@ impl Liveness {
     }
 
     /// Records that the store serves a client, so that its failure must be noticed quickly.
-    #[doc(hidden)]
     pub fn record_request(&self) {
         // The load spares the callers a write to a shared cache line.
         if !self.has_had_request.load(Ordering::Relaxed) {

@@ -16,14 +16,8 @@ mod timed;
 
 pub use batch::{LogBatch, LogChange};
 pub use cached::CachedLog;
-pub use disk::{Config, DiskLog};
+pub use disk::{Config, DiskLog, LogOwner, open_log, remove_log, verify_log};
 pub use error::{Error, Result};
 pub use memory::MemoryLog;
 pub use raft_log::{Durability, RaftLog};
 pub use timed::TimedLog;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::disk::{LogOwner, open_log, remove_log, verify_log};
-}

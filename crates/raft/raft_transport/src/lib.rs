@@ -2,7 +2,6 @@
 #![doc = include_str!("../README.md")]
 
 mod client;
-mod deprecated;
 mod identity;
 mod link;
 pub mod metrics;
@@ -13,24 +12,13 @@ mod store_liveness;
 
 pub use client::{
     Addresses, ConnectionSettings, Links, NoAddress, RaftClient, RaftReports, SnapshotEnd,
-    SnapshotLimits, Socket, Sockets,
+    SnapshotLimits, Socket, Sockets, client_with_links, send_all,
 };
-pub use deprecated::*;
 pub use identity::{CLUSTER_HEADER, ServiceIdentity};
+pub use link::{Frame, FrameDecoder, FrameError, LinkListener, ListenerOptions, fallbacks};
 pub use receiver::{
     InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox, SnapshotPart, queued_bytes,
     snapshot_time_max,
 };
-pub use service::{RaftService, reject_stream};
-pub use store_liveness::{BYTES, liveness_service};
-
-/// What only the workspace uses.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::client::{client_with_links, send_all};
-    pub use crate::link::{
-        Frame, FrameDecoder, FrameError, LinkListener, ListenerOptions, fallbacks,
-    };
-    pub use crate::service::{set_data_files, set_gate};
-    pub use crate::store_liveness::gated_liveness_service;
-}
+pub use service::{RaftService, reject_stream, set_data_files, set_gate};
+pub use store_liveness::{BYTES, gated_liveness_service, liveness_service};

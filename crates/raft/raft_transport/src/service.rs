@@ -5,12 +5,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use kvproto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use kvproto::tikvpb::{BatchRaftMessage, Tikv};
 use runtime::Runtime;
-use security::internal::Gate;
+use security::Gate;
 
 use crate::identity::ServiceIdentity;
 use crate::receiver::{RaftInbox, RaftReceiver, SnapshotInbox, SnapshotReceiver};

@@ -26,7 +26,7 @@ use liveness::{
 };
 use parking_lot::Mutex;
 use runtime::Clock;
-use security::internal::{Dial, Gate, Recipient};
+use security::{Dial, Gate, Recipient};
 
 use crate::client::{Links, NoAddress, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};

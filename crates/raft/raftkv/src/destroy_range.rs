@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use engine_traits::internal::EngineRange;
 use engine_traits::{
-    Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
+    Cf, EngineIterator as _, EngineRange, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
 use futures::future::{FutureExt as _, ready};
 use kv::in_memory_locks::LocksInWrite;

@@ -201,7 +201,6 @@ impl<E: KvEngine> RaftEngine<E> {
     }
 
     /// Returns the id of the store.
-    #[doc(hidden)]
     pub fn store_id(&self) -> u64 {
         self.inner.store_id
     }

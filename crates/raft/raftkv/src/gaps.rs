@@ -20,8 +20,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kv::{Error, Modify, Result, Subscribed, WriteData, WriteEvent};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
-use txn_types::internal::{first_key_from, hull};
-use txn_types::{Key, KeyRange};
+use txn_types::{Key, KeyRange, first_key_from, hull};
 
 use crate::engine::RaftEngine;
 

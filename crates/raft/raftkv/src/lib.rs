@@ -4,7 +4,6 @@
 mod appliers;
 mod commands;
 mod consistency;
-mod deprecated;
 mod destroy_range;
 mod disk_state;
 mod drain;
@@ -43,23 +42,16 @@ mod write;
 
 pub use engine::RaftEngine;
 pub use environment::{SplitId, SplitIds, Transport};
+pub use gaps::{Announcement, GapAnnouncer, GapCause, announce_gap, set_gap_announcer};
 pub use inbox::Inbox;
-pub use ingest::Replica;
+pub use ingest::{Replica, ingest_keys};
 pub use leadership::Leading;
 pub use network::send_snapshot;
+pub use observation::{
+    Observation, Observed, RegionListener, Unobservable, checked_snapshot, confirm_leader,
+    led_regions_if_changed, observe, read_observed,
+};
 pub use options::{Options, Pools};
-pub use raftstore::{ConsistencyReport, MemberStatus, PeerStatus};
 pub use split_check::SplitConfig;
 pub use start::Start;
 pub use traffic::LoadThresholds;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::gaps::{Announcement, GapAnnouncer, GapCause, announce_gap, set_gap_announcer};
-    pub use crate::ingest::ingest_keys;
-    pub use crate::observation::{
-        Observation, Observed, RegionListener, Unobservable, checked_snapshot, confirm_leader,
-        led_regions_if_changed, observe, read_observed,
-    };
-}

@@ -2,11 +2,10 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use data_files::internal::File;
+use data_files::File;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::{InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotInbox};
-use raftstore::SnapshotFiles;
-use raftstore::internal::open_snapshot_file;
+use raftstore::{SnapshotFiles, open_snapshot_file};
 
 use crate::Inbox;
 

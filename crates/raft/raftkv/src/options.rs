@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concurrency_manager::ConcurrencyManager;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use raftstore::{ApplyObserver, MergeHook, RegionHasher, StagedSsts};
 
@@ -57,7 +57,6 @@ pub struct Options<E: KvEngine> {
     /// Checks all invariants after every round, which is too slow for anything but tests.
     pub checks_invariants: bool,
     /// Opens the snapshot files. Without it, they have the keys that a node has lent, if any.
-    #[doc(hidden)]
     pub data_files: Option<DataFiles>,
 }
 

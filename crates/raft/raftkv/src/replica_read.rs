@@ -1,7 +1,6 @@
 //! Reads on any replica: stale reads at or below its safe timestamp, and follower reads by read
 //! index.
 
-use concurrency_manager::internal::update_max_ts_for_peer;
 use concurrency_manager::{ConcurrencyManager, MemoryLock};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
@@ -22,7 +21,9 @@ pub(crate) struct MemoryLocks(pub(crate) ConcurrencyManager);
 
 impl ReadLockChecker for MemoryLocks {
     fn raise_max_ts(&self, start_ts: u64) -> bool {
-        update_max_ts_for_peer(&self.0, start_ts.into(), "follower_read").is_ok()
+        self.0
+            .update_max_ts_for_peer(start_ts.into(), "follower_read")
+            .is_ok()
     }
 
     fn blocking_lock(&self, start_ts: u64, start: &[u8], end: &[u8]) -> Option<LockInfo> {

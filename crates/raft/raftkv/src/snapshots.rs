@@ -8,15 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use data_files::internal::Obsolete;
+use data_files::Obsolete;
 use engine_traits::{CfPressure, KvEngine};
 use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 use kv::space::DestroyQueue;
 use raft_log_engine::RaftLog;
 use raftstore::{MakeSnapshot, Restore};
-use runtime::Timer;
-use runtime::internal::Priority;
+use runtime::{Priority, Timer};
 
 use crate::log_cleaner::ranges_to_compact;
 use crate::results::{Finished, Results};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::{mpsc, oneshot};
@@ -12,8 +12,7 @@ use kv::space::{Destroyer, DiskGate};
 use parking_lot::Mutex;
 use raft_log_engine::RaftLog;
 use raftstore::{Config, Offload, Store, StoreContext};
-use runtime::internal::Priority;
-use runtime::{Runtime, shutdown_pair};
+use runtime::{Priority, Runtime, shutdown_pair};
 
 use crate::destroy_range::delete_all;
 use crate::engine::{Inner, RaftEngine};
@@ -205,7 +204,7 @@ fn open_shards<E: KvEngine, L: RaftLog>(
     let data_files = data_files.unwrap_or_else(|| DataFiles::borrow_for(&start.snapshots));
 
     let engine = start.engine.clone();
-    let mut shards = raftstore::internal::open_shards(context, engine, data_files, count, now)?;
+    let mut shards = raftstore::open_shards(context, engine, data_files, count, now)?;
     let (meta, mut observer) = (shards[0].meta(), options.observer.clone());
     if let Some(concurrency) = &options.concurrency {
         meta.set_lock_checker(Arc::new(MemoryLocks(concurrency.clone())));

@@ -7,8 +7,7 @@ use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use liveness::{Liveness, STUCK_TIMEOUT, Watchdog};
 use raft_log_engine::RaftLog;
-use raftstore::Store;
-use raftstore::internal::{TermRenewalHook, set_term_renewal_hook};
+use raftstore::{Store, TermRenewalHook, set_term_renewal_hook};
 use runtime::{Instant, Shutdown};
 
 use crate::commands::{Command, CommandQueue};

@@ -5,7 +5,6 @@ mod applied_index;
 mod apply;
 mod command;
 mod config;
-mod deprecated;
 mod epoch;
 mod error;
 mod features;
@@ -13,7 +12,7 @@ mod log;
 pub mod members;
 mod meta;
 mod observer;
-mod old_copy;
+pub mod old_copy;
 mod output;
 mod peer;
 mod raft_logger;
@@ -33,34 +32,22 @@ pub use command::{
     Reply, RequestContext, WriteCommand,
 };
 pub use config::Config;
-pub use deprecated::*;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
-pub use meta::{MergeHook, ReadLockChecker, StoreMeta, shard_of};
+pub use meta::{
+    MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport, StoreMeta,
+    TermRenewalHook, set_term_renewal_hook, shard_of,
+};
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
 pub use peer::{
     ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
     ReplicaProgress, ReplicaReport, SharedLease, StoreContext, TakeLocks,
 };
-pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
-pub use staged::{SstId, StagedSsts, TempFile};
-pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
+pub use snapshot::{
+    MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles, open_snapshot_file,
+};
+pub use staged::{SstId, StagedSsts, TempFile, data_files_of, open_staged_ssts};
+pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work, open_shards};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::meta::{
-        SpaceMeasurement, StalePeerCheck, StallReport, TermRenewalHook, set_term_renewal_hook,
-    };
-    pub use crate::snapshot::open_snapshot_file;
-    pub use crate::staged::{data_files_of, open_staged_ssts};
-    pub use crate::store::open_shards;
-    pub use crate::unapplied_puts::{PutVisitor, visit_unapplied_puts};
-
-    /// What a store records about a data directory that was restored from an old copy.
-    pub mod old_copy {
-        pub use crate::old_copy::{LOST_WRITES, distrust_peers_below, regions_with_lost_writes};
-    }
-}
+pub use unapplied_puts::{PutVisitor, visit_unapplied_puts};

@@ -18,7 +18,6 @@ pub struct AppliedCommand<'a> {
     /// The data writes or the admin command.
     pub command: &'a RaftCmdRequest,
     /// The same command, for an observer that keeps it.
-    #[doc(hidden)]
     pub shared_command: &'a Arc<RaftCmdRequest>,
 }
 

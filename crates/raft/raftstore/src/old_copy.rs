@@ -21,7 +21,7 @@ pub fn distrust_peers_below(engine: &impl KvEngine, new_id: u64) -> engine_trait
     let mut batch = engine.write_batch();
     batch.put(
         Cf::Raft,
-        keys::internal::TRUSTED_PEER_ID_MIN_KEY,
+        keys::TRUSTED_PEER_ID_MIN_KEY,
         &new_id.to_be_bytes(),
     );
     engine.write(batch, &WriteOptions::SYNCED)
@@ -32,7 +32,7 @@ pub(crate) const DISTRUSTED: &str = "the data directory was restored from an old
 
 /// Returns whether a peer may have run on this store before the store was restored.
 pub(crate) fn is_distrusted(engine: &impl KvEngine, peer_id: u64) -> Result<bool> {
-    let Some(bound) = engine.get(Cf::Raft, keys::internal::TRUSTED_PEER_ID_MIN_KEY)? else {
+    let Some(bound) = engine.get(Cf::Raft, keys::TRUSTED_PEER_ID_MIN_KEY)? else {
         return Ok(false);
     };
     Ok(peer_id < decode_id(&bound)?)
@@ -65,7 +65,7 @@ pub fn regions_with_lost_writes(engine: &impl KvEngine) -> Result<Vec<u64>> {
     let mut region_ids = Vec::new();
     let mut is_valid = iter.seek_to_first()?;
     while is_valid {
-        let region_id = decode_id(&iter.key()[keys::internal::LOST_WRITES_PREFIX.len()..])?;
+        let region_id = decode_id(&iter.key()[keys::LOST_WRITES_PREFIX.len()..])?;
         if has_lost_writes(engine, region_id)? {
             region_ids.push(region_id);
         }
@@ -75,7 +75,7 @@ pub fn regions_with_lost_writes(engine: &impl KvEngine) -> Result<Vec<u64>> {
 }
 
 fn lost_writes_key(region_id: u64) -> Vec<u8> {
-    [keys::internal::LOST_WRITES_PREFIX, &region_id.to_be_bytes()].concat()
+    [keys::LOST_WRITES_PREFIX, &region_id.to_be_bytes()].concat()
 }
 
 fn decode_id(bytes: &[u8]) -> Result<u64> {

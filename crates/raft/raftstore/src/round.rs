@@ -6,8 +6,7 @@
 use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
 use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::{LogBatch, RaftLog};
-use runtime::Instant;
-use runtime::internal::with_deferred_wakeups;
+use runtime::{Instant, with_deferred_wakeups};
 
 use crate::output::Output;
 use crate::peer::{ApplyTasks, Peer};

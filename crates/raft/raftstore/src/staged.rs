@@ -8,15 +8,14 @@
 //! - No client has asked to ingest it for [`KEPT_FOR`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
-use data_files::internal::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete};
 use engine_traits::{Cf, KvEngine};
 use kv::region_error;
 use kvproto_messages::import_sstpb::SSTMeta;
@@ -194,7 +193,6 @@ impl StagedSsts {
     ///
     /// # Errors
     /// [`engine_traits::Error::Corruption`] if a file is corrupt, or the error of reading it.
-    #[doc(hidden)]
     pub fn verify(
         &self,
         engine: &impl KvEngine,

@@ -3,8 +3,7 @@
 
 use std::sync::LazyLock;
 
-use txn_types::internal::reserved;
-use txn_types::{Key, KeyRange};
+use txn_types::{Key, KeyRange, reserved};
 
 use crate::denial::Denial;
 use crate::grant::{Grant, KeyKind};

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{Obsolete, UNFINISHED_COPY_SUFFIX};
+use data_files::{Obsolete, UNFINISHED_COPY_SUFFIX};
 
 use crate::error::{Error, Result};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs};
 
-use data_files::internal::{Content, DataFiles, Encryptor, File, NewHeader};
+use data_files::{Content, DataFiles, Encryptor, File, NewHeader};
 use parking_lot::Mutex;
 use runtime::Clock;
 

@@ -14,7 +14,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use data_files::internal::HEADER_BYTES;
+use data_files::HEADER_BYTES;
 
 use crate::error::{Error, Result};
 

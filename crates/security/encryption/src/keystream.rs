@@ -81,7 +81,7 @@ impl Keystream {
     }
 }
 
-impl data_files::internal::Keystream for Keystream {
+impl data_files::Keystream for Keystream {
     fn apply(&self, offset: u64, data: &mut [u8]) -> io::Result<()> {
         Ok(Keystream::apply(self, offset, data)?)
     }

@@ -12,12 +12,7 @@ mod keystream;
 mod master_key;
 mod startup;
 
-pub use crate::config::{Config, MasterKeyConfig, Method};
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::error::{Error, Result};
-    pub use crate::handle::{Encryption, MasterKeyChange, Usage};
-    pub use crate::startup::Layout;
-}
+pub use config::{Config, MasterKeyConfig, Method};
+pub use error::{Error, Result};
+pub use handle::{Encryption, MasterKeyChange, Usage};
+pub use startup::Layout;

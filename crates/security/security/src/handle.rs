@@ -81,7 +81,6 @@ impl Security {
     }
 
     /// Returns the Unix time, in seconds, at which the current certificate chain or its CA expires.
-    #[doc(hidden)]
     pub fn certificate_expires_at(&self) -> Option<u64> {
         self.shared.as_ref()?.current().expires_at()
     }

@@ -16,7 +16,6 @@ use crate::material::provider;
 impl Security {
     /// Performs the client's TLS handshake on a connection to `addr` (`host:port`), with the
     /// current certificates. Fails if TLS is disabled.
-    #[doc(hidden)]
     pub async fn connect_http<S>(&self, addr: &str, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

@@ -21,24 +21,17 @@ mod version_1;
 
 pub use client_provider::client_crypto_provider;
 pub use config::Config;
+pub use dial::{
+    Dial, RECIPIENT_HEADER, Recipient, WrongRecipient, becomes_ready, fallback_addresses,
+    remember_host,
+};
 pub use error::{Error, Result};
+pub use gate::{
+    CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
+};
 pub use handle::Security;
-pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer};
+pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer, identity_of};
+pub use link::{IncomingLink, LINK_PREFACE, LinkStream, begins_link, connect_link};
 pub use names::{AllowList, PeerNames};
-pub use online_config::ConfigProblem;
+pub use near_miss::near_miss;
 pub use resolver::use_system_resolver;
-
-/// What only the workspace uses. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::dial::{
-        Dial, RECIPIENT_HEADER, Recipient, WrongRecipient, becomes_ready, fallback_addresses,
-        remember_host,
-    };
-    pub use crate::gate::{
-        CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
-    };
-    pub use crate::http::identity_of;
-    pub use crate::link::{IncomingLink, LINK_PREFACE, LinkStream, begins_link, connect_link};
-    pub use crate::near_miss::near_miss;
-}

@@ -1,6 +1,6 @@
 //! The checksum of key ranges: the XOR of the CRC-64/XZ of each key with its value.
 
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::{Context, Error, Result};
 use tipb::{ChecksumRequest, ChecksumResponse, ChecksumRewriteRule};
 

@@ -1,6 +1,6 @@
 //! The part of a job that depends on the type of its request.
 
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::{Context, Error, Result};
 
 use crate::batch::{Batch, PairRun};

@@ -145,7 +145,7 @@ impl Builder<'_> {
 
             built = match innermost.unbuilt.pop() {
                 Some(bytes) => {
-                    let message = tipb::internal::parse_within(&bytes, self.cx.bytes_left);
+                    let message = tipb::parse_within(&bytes, self.cx.bytes_left);
                     self.begin(&message.map_err(Error::Plan)?)?
                 }
                 None => self.end_call()?,

@@ -1,7 +1,6 @@
 //! Keeps the parsed form of a pattern or a path from row to row. It is usually a constant.
 
-use sql_types::Result;
-use sql_types::internal::Meter;
+use sql_types::{Meter, Result};
 
 struct Entry<T> {
     text: Vec<u8>,

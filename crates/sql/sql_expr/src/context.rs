@@ -2,8 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-use sql_types::Context;
-use sql_types::internal::Meter;
+use sql_types::{Context, Meter};
 
 /// The statement that is evaluated, and the time and the memory that the evaluation has left.
 pub struct EvalContext {

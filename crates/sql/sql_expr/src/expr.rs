@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use sql_types::internal::Meter;
-use sql_types::{Column, Context, EvalType, FieldType, Result, Value};
+use sql_types::{Column, Context, EvalType, FieldType, Meter, Result, Value};
 
 use crate::context::EvalContext;
 use crate::functions::logic::is_true;

@@ -5,8 +5,7 @@
 //! work and memory that are linear in the arguments. A function that needs more must charge that
 //! itself.
 
-use sql_types::internal::{Meter, value_buffer};
-use sql_types::{Column, EvalType, Result};
+use sql_types::{Column, EvalType, Meter, Result, value_buffer};
 
 use crate::call::Call;
 use crate::context::EvalContext;

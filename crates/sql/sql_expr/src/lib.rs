@@ -14,12 +14,6 @@ mod params;
 mod table;
 
 pub use build::DEPTH_MAX;
-pub use expr::{BATCH_ROWS_MAX, Expr, Values, all_rows};
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::context::EvalContext;
-    pub use crate::expr::{eval, filter, into_column};
-    pub use crate::table::signatures;
-}
+pub use context::EvalContext;
+pub use expr::{BATCH_ROWS_MAX, Expr, Values, all_rows, eval, filter, into_column};
+pub use table::signatures;

@@ -1,8 +1,7 @@
 //! The result types of SQL functions. `None` is NULL, and `()` is what the function has appended to
 //! its buffer.
 
-use sql_types::internal::end_value;
-use sql_types::{Column, Decimal, Duration, EvalType, Result, Time};
+use sql_types::{Column, Decimal, Duration, EvalType, Result, Time, end_value};
 
 /// The result of a function.
 pub(crate) trait Output: 'static {

@@ -17,7 +17,7 @@
 
 use std::marker::PhantomData;
 
-use sql_types::internal::json::JsonRef;
+use sql_types::json::JsonRef;
 use sql_types::{Collation, Column, Decimal, Duration, EvalType, FieldType, Result, Time, Value};
 
 use crate::call::Call;

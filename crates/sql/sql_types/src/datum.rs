@@ -9,12 +9,12 @@ use codec::number::{
     encode_u64, encode_var_i64, encode_var_u64,
 };
 
-use crate::decimal::ShortLayout;
-use crate::field_type::tp;
-use crate::internal::datum_flag::{
+use crate::datum_flag::{
     BYTES, COMPACT_BYTES, DECIMAL, DURATION, FLOAT, INT, JSON, NULL, UINT, VAR_INT, VAR_UINT,
     VECTOR,
 };
+use crate::decimal::ShortLayout;
+use crate::field_type::tp;
 use crate::json::view::JsonRef;
 use crate::time::{Kind, Zone};
 use crate::{Column, Decimal, Error, EvalType, FieldType, Result, Time, Value};

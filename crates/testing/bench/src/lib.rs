@@ -8,7 +8,6 @@
 
 mod client;
 mod compare;
-mod deprecated;
 mod interrupt;
 mod lab;
 mod load;
@@ -23,7 +22,6 @@ mod target;
 mod window;
 
 pub use compare::{Abba, Repeats};
-pub use deprecated::*;
 pub use interrupt::kill_children_on_signal;
 pub use lab::{Lab, Programs, Settings};
 pub use progress::Progress;

@@ -113,7 +113,7 @@ mod tests {
     use std::time::Duration;
 
     use test_cluster::{PdServer, TikvServer, get};
-    use test_support::tier::time_limit;
+    use test_tools::tier::time_limit;
     use tikv_client::{CheckLevel, TransactionOptions};
     use tokio::runtime::Builder;
     use tokio::sync::Mutex;

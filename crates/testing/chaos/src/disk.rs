@@ -108,7 +108,7 @@ impl Drop for Disk {
 mod tests {
     use std::io::Write as _;
 
-    use test_support::skip::{Missing, skip};
+    use test_tools::skip::{Missing, skip};
 
     use super::*;
 

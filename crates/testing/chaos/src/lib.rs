@@ -21,7 +21,6 @@ mod callers;
 mod cluster;
 mod combined;
 mod commit;
-mod deprecated;
 mod disk;
 mod faults;
 mod identity;
@@ -41,7 +40,6 @@ mod work;
 
 use cluster::{Cluster, SERVERS};
 pub use combined::{CombinedPlan, CombinedReport, run_combined};
-pub use deprecated::*;
 pub use faults::Fault;
 use faults::FaultInjector;
 pub use operator::{OperatorPlan, OperatorReport, run_operator};
@@ -281,7 +279,7 @@ async fn run_in(
     };
     if run.cluster.servers.iter().any(|it| it.disk.is_none()) {
         run.log("this user may not mount file systems: disk faults are skipped");
-        test_support::skip::skip(test_support::skip::Missing::Mount);
+        test_tools::skip::skip(test_tools::skip::Missing::Mount);
     }
     let splits = has_merges.then(|| merges::keep_splitting(&run.cluster, plan.seed));
     if has_merges {

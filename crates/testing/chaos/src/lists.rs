@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use test_support::lists::{self, History, anomaly};
+use test_tools::lists;
+use test_tools::lists::{History, anomaly};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
 use crate::commit::{LockCleaner, Outcome, commit};

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use test_support::registers::Register;
+use test_tools::registers::Register;
 use tikv_client::RawClient;
 
 use crate::logical_clock::LogicalClock;

@@ -2,13 +2,13 @@
 #![doc = include_str!("../README.md")]
 
 use api_version::KvFormat;
-use client::internal::{Request, Response};
+use client::{Request, Response};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv::Engine;
 use lock_manager::LockManager;
 use protobuf::Message;
-use service::internal as handlers;
+use service::{pessimistic, raw, txn};
 use storage::Storage;
 use tracker::TrackerHandle;
 
@@ -24,10 +24,10 @@ pub fn serve<E: Engine, L: LockManager, F: KvFormat>(
     request: Request,
 ) -> BoxFuture<'static, Response> {
     macro_rules! dispatch {
-        ($request:ident on $storage:ident: $($variant:ident => $handler:ident,)*) => {
+        ($request:ident on $storage:ident: $($variant:ident => $handler:path,)*) => {
             match $request {
                 $(Request::$variant(request) => {
-                    let response = handlers::$handler($storage, request, TrackerHandle::default());
+                    let response = $handler($storage, request, TrackerHandle::default());
                     response.map(through_wire).map(Response::$variant).boxed()
                 })*
             }
@@ -36,28 +36,28 @@ pub fn serve<E: Engine, L: LockManager, F: KvFormat>(
 
     dispatch! {
         request on storage:
-        Get => get,
-        BatchGet => batch_get,
-        Scan => scan,
-        Prewrite => prewrite,
-        Commit => commit,
-        BatchRollback => batch_rollback,
-        PessimisticLock => pessimistic_lock,
-        PessimisticRollback => pessimistic_rollback,
-        TxnHeartBeat => txn_heart_beat,
-        CheckTxnStatus => check_txn_status,
-        CheckSecondaryLocks => check_secondary_locks,
-        ResolveLock => resolve_lock,
-        ScanLock => scan_lock,
-        RawGet => raw_get,
-        RawBatchGet => raw_batch_get,
-        RawPut => raw_put,
-        RawBatchPut => raw_batch_put,
-        RawBatchDelete => raw_batch_delete,
-        RawDeleteRange => raw_delete_range,
-        RawScan => raw_scan,
-        RawGetKeyTtl => raw_get_key_ttl,
-        RawCompareAndSwap => raw_compare_and_swap,
-        RawChecksum => raw_checksum,
+        Get => txn::future_get,
+        BatchGet => txn::future_batch_get,
+        Scan => txn::future_scan,
+        Prewrite => txn::future_prewrite,
+        Commit => txn::future_commit,
+        BatchRollback => txn::future_batch_rollback,
+        PessimisticLock => pessimistic::future_acquire,
+        PessimisticRollback => pessimistic::future_rollback,
+        TxnHeartBeat => txn::future_txn_heart_beat,
+        CheckTxnStatus => txn::future_check_txn_status,
+        CheckSecondaryLocks => txn::future_check_secondary_locks,
+        ResolveLock => txn::future_resolve_lock,
+        ScanLock => txn::future_scan_lock,
+        RawGet => raw::future_get,
+        RawBatchGet => raw::future_batch_get,
+        RawPut => raw::future_put,
+        RawBatchPut => raw::future_batch_put,
+        RawBatchDelete => raw::future_batch_delete,
+        RawDeleteRange => raw::future_delete_range,
+        RawScan => raw::future_scan,
+        RawGetKeyTtl => raw::future_get_key_ttl,
+        RawCompareAndSwap => raw::future_compare_and_swap,
+        RawChecksum => raw::future_checksum,
     }
 }

@@ -1,7 +1,7 @@
 //! Requests of PD's etcd API, decoded and run on its state machine.
 
 use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use pd::etcd::{EtcdChange, EtcdLimits, EtcdState, KeyRange, WatchFilter};
+use pd_etcd::{EtcdChange, EtcdLimits, EtcdState, KeyRange, WatchFilter};
 use protobuf::Message;
 use runtime::VirtualClock;
 

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use raft_transport::internal::{Frame, FrameDecoder, FrameError};
+use raft_transport::{Frame, FrameDecoder, FrameError};
 
 use crate::allocated::bounded_by;
 use crate::input::Input;

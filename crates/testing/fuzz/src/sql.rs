@@ -11,7 +11,7 @@ use crate::input::Input;
 
 const MEMORY_MAX: usize = 1 << 20;
 
-fn run(kind: i64, plan: Vec<u8>, (key, value): (&[u8], &[u8])) -> coprocessor::Result<Vec<u8>> {
+fn run(kind: i64, plan: Vec<u8>, (key, value): (&[u8], &[u8])) -> sql_types::Result<Vec<u8>> {
     let options = JobOptions {
         paging_size: 0,
         is_streamed: false,

@@ -3,7 +3,6 @@
 
 mod behaviour;
 mod changes;
-mod deprecated;
 mod engine;
 mod flashback;
 mod peer;
@@ -12,5 +11,4 @@ mod state;
 mod write;
 
 pub use behaviour::{Behaviour, Loss, Writes};
-pub use deprecated::*;
 pub use engine::RegionEngine;

@@ -10,9 +10,9 @@ use cluster_control::settings::conflicts;
 use futures::future::{Either, select};
 use kvproto::metapb::Store;
 use parking_lot::Mutex;
-use pd::health::{Report, Verdict};
-use pd::stores::is_gone;
 use pd::{PdConfig, PdInstance};
+use pd_core::stores::is_gone;
+use pd_health::{Report, Verdict};
 use runtime::Instant;
 
 use crate::cluster::Cluster;

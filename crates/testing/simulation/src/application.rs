@@ -8,11 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ::client::internal::{
-    CallError, GcBarrier, PlacementDriver, Request, Resolution, Response, Transport, WatchHeaders,
-    over_transport, resolve_lock,
+use ::client::{
+    CallError, Config, Error, GcBarrier, PlacementDriver, Request, Resolution, Response,
+    Transaction, TransactionOptions, Transport, WatchHeaders, over_transport, resolve_lock,
 };
-use ::client::{Config, Error, Transaction, TransactionOptions};
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream};

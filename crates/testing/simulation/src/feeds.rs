@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ::client::internal::{CallError, WatchHeaders};
+use ::client::{CallError, WatchHeaders};
 use api_version::ApiVersion;
-use cdc::internal::{StreamOptions, serve_stream};
-use change_feed::internal::{GapStore, Hub, HubParts, Limits};
+use cdc::{StreamOptions, serve_stream};
+use change_feed::{GapStore, Hub, HubParts, Limits};
 use engine_mem::MemEngine;
 use futures::channel::mpsc::{UnboundedReceiver, channel};
 use futures::future::{BoxFuture, select};

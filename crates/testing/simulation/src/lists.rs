@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use test_support::lists::{History, Outcome, Transaction, anomaly};
+use test_tools::lists::{History, Outcome, Transaction, anomaly};
 
 use crate::client::Client;
 use crate::pessimistic::Held;

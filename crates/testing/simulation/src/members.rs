@@ -269,11 +269,4 @@ impl Group {
     }
 }
 
-impl Group {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `leaders`")]
-    #[must_use]
-    pub fn drivers(&self) -> Vec<(u64, Arc<PdInstance>)> {
-        self.leaders()
-    }
-}
+impl Group {}

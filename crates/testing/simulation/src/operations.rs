@@ -11,7 +11,7 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, StoreProfile};
 use futures::future::join_all;
 use kvproto::metapb::{Peer, PeerRole};
-use pd::stores::is_removed;
+use pd_core::stores::is_removed;
 use runtime::Rng;
 
 use crate::admin::{Admin, SETTINGS, describe};

@@ -2,7 +2,7 @@
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use test_support::registers::Register;
+use test_tools::registers::Register;
 use tracker::TrackerHandle;
 
 use crate::client::{Client, Reply, is_in_doubt};

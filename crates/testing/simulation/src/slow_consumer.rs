@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use change_feed::internal::{Event, Gaps, KeyKinds, Limits, Request};
-use cluster_control::internal::feeds::FeedKind;
+use change_feed::{Event, Gaps, KeyKinds, Limits, Request};
+use cluster_control::feeds::FeedKind;
 use txn_types::KeyRange;
 
 use crate::cluster::Cluster;

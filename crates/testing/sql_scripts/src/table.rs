@@ -3,9 +3,8 @@
 use codec::number::{encode_i64, encode_var_i64};
 use sql_types::datum::{self, Integers};
 use sql_types::field_type::flag;
-use sql_types::internal::datum_flag;
 use sql_types::time::Zone;
-use sql_types::{FieldType, Value};
+use sql_types::{FieldType, Value, datum_flag};
 use tipb::ColumnInfo;
 
 use crate::exprs::Schema;

@@ -3,9 +3,10 @@
 use runtime::{Rng, VirtualClock};
 use sql_types::decimal::Rounding;
 use sql_types::field_type::tp;
-use sql_types::internal::Meter;
-use sql_types::internal::json::{self, JsonRef};
-use sql_types::{Context, Decimal, Duration, EvalType, FieldType, Time, Value, vector_elements};
+use sql_types::json::JsonRef;
+use sql_types::{
+    Context, Decimal, Duration, EvalType, FieldType, Meter, Time, Value, json, vector_elements,
+};
 
 use crate::tokens::{Literal, quote};
 

@@ -5,7 +5,6 @@ mod addresses;
 pub mod binaries;
 mod cluster;
 mod ctl_output;
-mod deprecated;
 mod event_stream;
 mod http;
 pub mod pd_api;

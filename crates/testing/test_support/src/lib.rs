@@ -8,5 +8,3 @@ pub mod sample;
 pub mod spoil;
 pub mod streams;
 pub mod varint;
-
-pub use test_tools::{lists, log, registers, script, skip, tier};

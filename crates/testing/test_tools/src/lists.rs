@@ -143,10 +143,6 @@ fn cycle(history: &History, lists: &[Vec<u64>]) -> Option<String> {
     None
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Outcome`")]
-pub use self::Outcome as Fate;
-
 #[cfg(test)]
 mod tests {
     use super::*;

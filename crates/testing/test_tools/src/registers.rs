@@ -64,12 +64,6 @@ impl Register {
         self.writes.get_mut(&value).unwrap().rejected = true;
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `rejected`")]
-    pub fn refused(&mut self, value: u64) {
-        self.rejected(value);
-    }
-
     /// Records a read that returned `value`, where 0 is the initial value. Returns the anomaly, if
     /// any.
     pub fn read(&mut self, value: u64, began: u64, now: u64) -> Option<String> {

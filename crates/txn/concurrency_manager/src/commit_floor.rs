@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use txn_types::internal::reserved::is_encoded_reserved;
+use txn_types::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, TimeStamp};
 
 /// The checkpoint of a log, and the keys to which it applies.
@@ -51,7 +51,7 @@ impl CommitFloor {
 
 #[cfg(test)]
 mod tests {
-    use txn_types::internal::reserved;
+    use txn_types::reserved;
 
     use super::*;
 

@@ -4,30 +4,26 @@
 #![doc = include_str!("../README.md")]
 
 mod commit_floor;
-mod deprecated;
 #[cfg(test)]
 mod interleavings;
-#[doc(hidden)]
-pub mod internal;
 mod limit;
 mod lock_table;
 mod safe_point;
 mod sync;
 mod tso_view;
 
-pub use deprecated::*;
+pub use commit_floor::CommitFloor;
 pub use limit::LimitSource;
 pub use lock_table::MemoryLock;
 pub use safe_point::{BelowSafePoint, KeySpan, SafePoint, SafePoints};
+pub use tso_view::{LocalTso, TsOrigin, TsoView};
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use commit_floor::CommitFloor;
 use limit::Oracle;
 use lock_table::LockTable;
 use sync::AtomicU64;
-use tso_view::TsoView;
 use txn_types::{Key, TimeStamp};
 
 /// A timestamp is larger than any that the placement driver (PD) can have allocated.
@@ -92,6 +88,14 @@ impl LockGuard {
     /// write with an unknown outcome, which may be applied at any time.
     pub fn keep(self) {
         std::mem::forget(self);
+    }
+}
+
+impl LockGuard {
+    /// Returns the `min_commit_ts` with which the memory lock was published.
+    #[must_use]
+    pub fn min_commit_ts(&self) -> TimeStamp {
+        self.min_commit_ts
     }
 }
 
@@ -311,6 +315,48 @@ impl ConcurrencyManager {
                 .limit
                 .fetch_max(limit.into_inner(), Ordering::SeqCst);
         }
+    }
+
+    /// Turns on the checks of timestamps against PD, which pass every timestamp without a view. The
+    /// limit source must report each timestamp to `view`.
+    pub fn set_tso_view(&self, view: Arc<TsoView>) {
+        self.shared.tso_view.get_or_init(|| view);
+    }
+
+    /// Returns what the store knows of PD's timestamps, if it checks timestamps against PD.
+    #[must_use]
+    pub fn tso_view(&self) -> Option<&TsoView> {
+        self.shared.tso_view.get().map(Arc::as_ref)
+    }
+
+    /// Rejects an implausible timestamp like [`Self::update_max_ts`], but raises nothing.
+    pub fn check_ts(&self, ts: TimeStamp, source: &'static str) -> Result<(), InvalidMaxTsUpdate> {
+        self.check(ts, self.plausible_limit_below(ts), source)
+    }
+
+    /// Waits until PD has reached a plausible timestamp.
+    pub async fn confirm_ts(&self, ts: TimeStamp, origin: TsOrigin) {
+        if let Some(view) = self.tso_view() {
+            view.confirm(&self.shared.oracle, ts, origin).await;
+        }
+    }
+
+    /// Raises `max_ts` to a timestamp that another store has checked. That store may have heard
+    /// from PD more recently, so only the allowed drift applies.
+    pub fn update_max_ts_for_peer(
+        &self,
+        ts: TimeStamp,
+        source: &'static str,
+    ) -> Result<(), InvalidMaxTsUpdate> {
+        self.check(ts, self.drift_limit_below(ts), source)?;
+        self.raise_max_ts(ts);
+        Ok(())
+    }
+
+    /// Returns the lower bound of the store's commit timestamps.
+    #[must_use]
+    pub fn commit_floor(&self) -> &CommitFloor {
+        &self.shared.commit_floor
     }
 }
 

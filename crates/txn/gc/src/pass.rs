@@ -19,8 +19,10 @@ use std::ops::Range;
 
 use api_version::{ApiV2, KvFormat};
 use concurrency_manager::SafePoints;
-use engine_traits::internal::{EngineRange, ReplacedRanges, ReplacementWatch};
-use engine_traits::{Cf, EngineIterator, IterOptions, KvEngine, WriteBatch, WriteOptions};
+use engine_traits::{
+    Cf, EngineIterator, EngineRange, IterOptions, KvEngine, ReplacedRanges, ReplacementWatch,
+    WriteBatch, WriteOptions,
+};
 use txn_types::{Key, TimeStamp, WriteRef, WriteType};
 
 use crate::decision::{self, Decision, VersionAction};

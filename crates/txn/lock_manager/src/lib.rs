@@ -4,7 +4,6 @@
 
 mod config;
 mod deadlock;
-mod deprecated;
 mod wait_queue;
 
 pub use config::Config;
@@ -16,8 +15,7 @@ pub use wait_queue::{Effects, Holder, Wait, WaitLimits, WaitQueues, Waiter, Wake
 
 use std::sync::Arc;
 
-use txn_types::Key;
-use txn_types::TimeStamp;
+use txn_types::{Key, TimeStamp};
 
 /// A lock that an applied write removed from the lock column family.
 #[derive(Clone, Debug, PartialEq, Eq)]

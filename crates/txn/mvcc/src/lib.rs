@@ -18,19 +18,14 @@ pub use error::{Error, PessimisticLockLoss, Result, WriteConflictReason};
 pub use mvcc_info::{MvccInfo, Search, StartTsSearch, mvcc_info, mvcc_records};
 pub use point_getter::PointGetter;
 pub use reader::{ChangedKeys, OverlappedWrite, ScannedLocks, SnapshotReader, TxnCommitRecord};
+pub use scanner::ranges::{RangesScanner, ScanRange};
 pub use scanner::{Direction, KvPair, Row, Scanner, Step, Stop};
 pub use statistics::{CfStatistics, Statistics};
 pub use txn::{MvccTxn, PendingLock};
 pub use view::{ReadView, ValueEntry};
 
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::scanner::ranges::{RangesScanner, ScanRange};
-
-    /// From this distance on, a client's read follows the last-change pointer of a record.
-    pub const POINTER_DISTANCE_MIN: u64 = crate::SEEK_BOUND;
-}
+/// From this distance on, a client's read follows the last-change pointer of a record.
+pub const POINTER_DISTANCE_MIN: u64 = crate::SEEK_BOUND;
 
 /// Number of steps that a cursor takes before it seeks, and the distance from which a reader
 /// follows the last-change pointer of a record instead of stepping.

@@ -7,8 +7,7 @@ use std::ops::ControlFlow;
 use kv::Snapshot;
 use kvproto_core::kvrpcpb::Context;
 use mvcc::{Direction, Error, ReadView, Result, Row, Scanner, Statistics, Stop};
-use txn_types::Key;
-use txn_types::internal::reserved;
+use txn_types::{Key, reserved};
 
 /// What a scan does with reserved keys.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -20,13 +20,11 @@ use crate::{Error, Result, Storage, metrics, statistics};
 
 impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// Returns the result of a get if it needs neither waiting nor disk I/O.
-    #[doc(hidden)]
     pub fn try_get(&self, get: &GetCommand) -> Option<Result<Option<ValueEntry>>> {
         self.get_from_memory(get)
     }
 
     /// Returns the result of a raw get if it needs neither waiting nor disk I/O.
-    #[doc(hidden)]
     pub fn try_raw_get(&self, get: &RawGetCommand) -> Option<Result<Option<Vec<u8>>>> {
         self.get_from_memory(get)
     }

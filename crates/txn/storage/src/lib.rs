@@ -5,7 +5,6 @@ mod api;
 mod client_scanner;
 mod config;
 mod deadline;
-mod deprecated;
 mod destroy_range;
 mod error;
 mod flow_control;
@@ -32,30 +31,22 @@ mod thread_metrics;
 pub mod txn;
 
 pub use config::{ActionOnInvalidUpdate, Config, ConfigProblem, FlowControlConfig, MaxTsConfig};
-pub use deprecated::*;
 pub use error::{Error, Result};
 pub use flow_control::FlowControl;
 pub use get_runs::{GetCommand, RawGetCommand, Readiness, RunConsumer};
 pub use limits::Limits;
 pub use memory::{Delivery, MemoryQuota};
-pub use mvcc::{KvPair, Row, ValueEntry};
-pub use range_reads::{Caching, RangeConsumer, RangeOptions};
+pub use range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
+pub use range_reads::{Caching, RangeConsumer, RangeOptions, read_ranges_in_turns};
 pub use raw::{
     CasRequest, CasResult, CausalTs, Checksum, RawKvPair, RawScanRequest, TsoSource, expiry_filter,
 };
 pub use reads::{ScanOptions, ScanRows};
 pub use storage::Storage;
+pub use stored_ranges::destroyed_ranges;
 pub use txn::command::{TxnCommand, WriteCommand};
 pub use txn::commands::{
     AcquirePessimisticLock, BatchRollback, CheckSecondaryLocks, CheckTxnStatus, Cleanup,
     CleanupResult, Commit, Flush, KeyLocked, PessimisticLocked, PessimisticRollback, Prewrite,
     PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
 };
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::range_reads::read_ranges_in_turns;
-    pub use crate::range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
-    pub use crate::stored_ranges::destroyed_ranges;
-}

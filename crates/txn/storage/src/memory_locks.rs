@@ -15,8 +15,7 @@ use kv::Engine;
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
-use txn_types::internal::reserved;
-use txn_types::{Key, TimeStamp, TsSet};
+use txn_types::{Key, TimeStamp, TsSet, reserved};
 
 use crate::client_scanner::ReservedKeys;
 use crate::{Result, Storage};

@@ -14,8 +14,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use futures::future::{Either, select};
 use futures::lock::Mutex;
-use runtime::internal::Priority;
-use runtime::{JoinError, Runtime};
+use runtime::{JoinError, Priority, Runtime};
 
 use crate::{Error, Result};
 

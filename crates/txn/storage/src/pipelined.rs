@@ -102,7 +102,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
 
     /// Returns the timestamp below which a large transaction does not commit, if its client has
     /// broadcast one recently.
-    #[doc(hidden)]
     pub fn broadcast_min_commit_ts(&self, start_ts: TimeStamp) -> Option<TimeStamp> {
         match self.scheduler.large_txns().status(start_ts)? {
             LargeTxnStatus::Ongoing(ts) | LargeTxnStatus::Committed(ts) => Some(ts),

@@ -16,7 +16,6 @@ use std::task::Poll;
 
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
-use concurrency_manager::internal::check_ts;
 use kv::{Engine, MeteredRead, Snapshot as _, SnapshotContext};
 use kvproto_core::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
@@ -25,8 +24,7 @@ use mvcc::{
     Statistics, Stop, ValueEntry,
 };
 use tracker::TrackerHandle;
-use txn_types::internal::read_limit_of;
-use txn_types::{Key, TimeStamp, TsSet};
+use txn_types::{Key, TimeStamp, TsSet, read_limit_of};
 
 use crate::api::check_txn_range;
 use crate::client_scanner::{ClientScanner, ReservedKeys};
@@ -596,7 +594,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     pub(crate) async fn check_stale_read(&self, ctx: &Context, ts: TimeStamp) -> Result<()> {
         let has_no_fallback = ctx.get_stale_read() && !ctx.get_replica_read();
 
-        if has_no_fallback && check_ts(&self.concurrency_manager, ts, "stale read").is_err() {
+        if has_no_fallback && self.concurrency_manager.check_ts(ts, "stale read").is_err() {
             let snapshot = Box::pin(self.engine.async_snapshot(SnapshotContext {
                 start_ts: ts,
                 ..SnapshotContext::new(ctx.clone())

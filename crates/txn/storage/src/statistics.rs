@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use engine_traits::internal::ReadCounts;
+use engine_traits::ReadCounts;
 use mvcc::{CfStatistics, Statistics};
 use runtime::Instant;
 use tracker::{CfScan, TrackerHandle};

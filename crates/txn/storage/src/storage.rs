@@ -17,8 +17,7 @@ use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use runtime::Runtime;
 use tracker::TrackerHandle;
-use txn_types::internal::reserved;
-use txn_types::{Key, KeyRange, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp, reserved};
 use yatp::Pool;
 
 use crate::api::check_txn_range;

@@ -12,12 +12,7 @@ mod generated {
 }
 
 pub use generated::*;
-
-/// Items that only the workspace needs. They are not part of the public API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::limits::parse_within;
-}
+pub use limits::parse_within;
 
 /// Decodes a message. Fails with the reason if it is malformed or has too many fields.
 pub fn parse<M: Message>(bytes: &Bytes) -> Result<M, String> {

@@ -2,9 +2,8 @@
 //!
 //! A path exists if it is a file or directory of the tree, or the last components of one. A name
 //! exists if it occurs outside comments in a source file, a schema or a manifest. For
-//! `Type::member`, both names must occur in the same file. Deprecated aliases do not count, so a
-//! rename cannot leave the old name behind in prose. Spans that look like neither a name nor a path
-//! are not checked.
+//! `Type::member`, both names must occur in the same file. Spans that look like neither a name nor
+//! a path are not checked.
 
 mod external;
 
@@ -40,8 +39,7 @@ pub(super) fn check(tree: &Tree, files: &[File<'_>]) -> Vec<Finding> {
             } else if let Some(path) = as_path(span) {
                 (!index.has_path(file.path, path)).then_some("no such file or directory")
             } else if let Some(names) = as_names(span) {
-                let is_alias = names.last().is_some_and(|name| declares_alias(file, name));
-                (!is_alias && !index.has_names(&names)).then_some("no such name in the sources")
+                (!index.has_names(&names)).then_some("no such name in the sources")
             } else {
                 None
             };
@@ -54,12 +52,6 @@ pub(super) fn check(tree: &Tree, files: &[File<'_>]) -> Vec<Finding> {
         }
     }
     findings
-}
-
-fn declares_alias(file: &File<'_>, name: &str) -> bool {
-    file.deprecated
-        .iter()
-        .any(|item| file.text[item.clone()].contains(name))
 }
 
 /// Returns the relative path that `span` spells, without a line number or an item after it.
@@ -121,11 +113,7 @@ impl<'t> Index<'t> {
             };
             identifiers(file.path, |_, name| add(name));
             for range in definitions(file) {
-                identifiers(&file.text[range.clone()], |at, name| {
-                    if !file.is_deprecated(range.start + at) {
-                        add(name);
-                    }
-                });
+                identifiers(&file.text[range.clone()], |_, name| add(name));
             }
         }
         for (path, _) in tree.files() {

@@ -8,8 +8,6 @@ const STORAGE: &str = r#"
 pub struct LockManager;
 impl LockManager { fn wake_up(&self) { create("snap/last_config.toml") } }
 fn prewrite_key() {}
-#[deprecated]
-pub fn find_start_ts() {}
 "#;
 
 fn found(path: &str, text: &str) -> Vec<String> {
@@ -52,7 +50,6 @@ fn missing_names_and_paths_are_reported_in_markdown_and_comments() {
     for (span, problem) in [
         ("prewrite_mutation", "name in the sources"),
         ("LockManager::on_released", "name in the sources"),
-        ("find_start_ts", "name in the sources"),
         ("LockTable<K>", "name in the sources"),
         ("GetRequest.commit_ts", "name in the sources"),
         ("local/destroy.rs", "file or directory"),

@@ -1,6 +1,6 @@
 //! Finds the gaps in the gap log that were not pushed to a subscription.
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use engine_traits::KvEngine;
 use txn_types::{KeyRange, TimeStamp};
 

@@ -1,7 +1,7 @@
 //! Reads whole ranges for the log backup, one at a time: copies after gaps, and digests.
 
 use engine_traits::KvEngine;
-use raftkv::internal::checked_snapshot;
+use raftkv::checked_snapshot;
 
 use super::Subscriber;
 use crate::event::{End, Event, RangeRead, ReadPurpose, SubscriptionId};

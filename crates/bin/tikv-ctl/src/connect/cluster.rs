@@ -11,8 +11,7 @@ use kvproto::metapb;
 use kvproto::tikvpb::TikvClient;
 use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use serde_json::Value;
 use txn_types::TimeStamp;
 

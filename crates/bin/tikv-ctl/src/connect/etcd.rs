@@ -10,8 +10,7 @@ use kvproto::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use kvproto::mvccpb::KeyValue;
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use txn_types::KeyRange;
 
 use crate::connect::cluster::certificates;

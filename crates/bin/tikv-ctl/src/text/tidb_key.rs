@@ -9,8 +9,7 @@ use std::fmt;
 
 use codec::bytes::{decode_bytes, decode_compact_bytes};
 use serde::Serialize;
-use sql_types::datum;
-use sql_types::internal::datum_flag as flag;
+use sql_types::{datum, datum_flag as flag};
 
 use crate::text::decimal;
 use crate::text::escape::escape;

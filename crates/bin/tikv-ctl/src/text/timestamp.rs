@@ -3,11 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::ensure;
-use client::internal::{Gateway, TimeSpec};
+use client::{Gateway, TimeSpec};
 use runtime::Clock;
 use serde_json::json;
-use txn_types::TimeStamp;
-use txn_types::internal::RAW_TS_AGE_MAX;
+use txn_types::{RAW_TS_AGE_MAX, TimeStamp};
 
 use crate::commands::data::operations::connect;
 use crate::flags::Target;

@@ -3,8 +3,10 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
-use pd_client::internal::{GcScope, delete_gc_barrier, meta_scan, set_gc_barrier};
-use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
+use pd_client::{
+    GcScope, PdClient as _, RegionWithLeader, RpcClient, delete_gc_barrier, meta_scan,
+    set_gc_barrier,
+};
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 

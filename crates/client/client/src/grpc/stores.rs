@@ -20,8 +20,7 @@ use kvproto::tikvpb::{
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
-use security::Security;
-use security::internal::{Dial, Recipient, becomes_ready};
+use security::{Dial, Recipient, Security, becomes_ready};
 
 use super::batch_stream::BatchStream;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};

@@ -23,7 +23,7 @@ const PESSIMISTIC_LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The texts of `KeyError.abort` with which a store rejects a prewrite before it writes. Any other
 /// text may be an IO error in the middle of the write.
 const ABORTS_BEFORE_THE_WRITE: [&str; 7] = [
-    security::internal::REJECTION_WORDS,
+    security::REJECTION_WORDS,
     "KeyTooLarge",
     "Api version in request does not match",
     "Key mode mismatch",

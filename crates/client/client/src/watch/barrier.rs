@@ -73,7 +73,7 @@ impl WatchBarrier {
     pub(super) fn end_after(&mut self, error: &Error) {
         match error {
             Error::Reset { .. } | Error::Compacted { .. } => self.is_held = false,
-            Error::Rejected(reason) if reason.starts_with(security::internal::REJECTION_WORDS) => {
+            Error::Rejected(reason) if reason.starts_with(security::REJECTION_WORDS) => {
                 self.is_held = false;
             }
             _ => {}

@@ -7,11 +7,10 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use client_types::internal::span_above;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use runtime::{Instant, Runtime, Sleep};
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, span_above};
 
 use super::barrier::WatchBarrier;
 use super::buffer::Buffer;

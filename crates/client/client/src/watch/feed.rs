@@ -366,7 +366,7 @@ impl Feed {
             match std::task::ready!(stream.messages.poll_next_unpin(cx)) {
                 Some(Ok(message)) => self.handle_message(store_id, message),
                 Some(Err(CallError::Rejected(reason)))
-                    if reason.starts_with(security::internal::REJECTION_WORDS) =>
+                    if reason.starts_with(security::REJECTION_WORDS) =>
                 {
                     Err(Error::Rejected(reason))
                 }

@@ -9,8 +9,7 @@
 //! start later, because it may rewrite them too. On a disk with less free space than garbage it
 //! starts earlier, and may copy more. So it does while the store rejects writes.
 
-use engine_traits::internal::{BlobGc, SpaceNeed};
-use engine_traits::{Cf, Result};
+use engine_traits::{BlobGc, Cf, Result, SpaceNeed};
 use parking_lot::Mutex;
 
 use super::{age_cutoff_for, live_files, space_to_relocate};

@@ -21,9 +21,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use data_files::internal::Obsolete;
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, Result};
+use data_files::Obsolete;
+use engine_traits::{Cf, EngineRange, Result};
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(crate) use self::gc::BlobGcSwitch;

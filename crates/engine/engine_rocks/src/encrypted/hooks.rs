@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::ptr;
 
-use data_files::internal::{Content, DataFiles, HEADER_BYTES};
+use data_files::{Content, DataFiles, HEADER_BYTES};
 use librocksdb_sys::rocksdb_env_t;
 use rocksdb::Env;
 

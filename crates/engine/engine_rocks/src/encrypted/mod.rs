@@ -8,7 +8,7 @@ mod hooks;
 use std::fs;
 use std::path::Path;
 
-use data_files::internal::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete};
 use rocksdb::{Env, LogLevel, Options};
 
 /// The name of RocksDB's info log, and the beginning of the names of its older ones.

@@ -10,8 +10,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use engine_traits::internal::{EngineRange, NewerEntries};
-use engine_traits::{Cf, Result};
+use engine_traits::{Cf, EngineRange, NewerEntries, Result};
 use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_options_t, rocksdb_t};
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, Options};
 

@@ -14,12 +14,11 @@
 //! The marker has two pairs of number and length, each value in 8 bytes, and then their CRC32C.
 //! All are big-endian.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{Error, Result};
 
 use crate::directory;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
+use data_files::{DataFiles, DirAccess, create_dir_durably};
 use engine_traits::{Cf, Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_rocks::{Config, RocksEngine};
-use engine_traits::internal::{BlobGc, SpaceNeed};
 use engine_traits::{
-    Cf, CompactionFilter, EngineIterator as _, Error, IterOptions, Iterable as _, KvEngine as _,
-    Peekable as _, ReadOptions, Verdict, WriteBatch as _, WriteOptions, conformance,
+    BlobGc, Cf, CompactionFilter, EngineIterator as _, Error, IterOptions, Iterable as _,
+    KvEngine as _, Peekable as _, ReadOptions, SpaceNeed, Verdict, WriteBatch as _, WriteOptions,
+    conformance,
 };
 use runtime::Clock;
 

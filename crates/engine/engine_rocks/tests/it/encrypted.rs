@@ -5,9 +5,8 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{DataFiles, HEADER_BYTES, Loan};
-use encryption::internal::{Encryption, Layout};
-use encryption::{MasterKeyConfig, Method};
+use data_files::{DataFiles, HEADER_BYTES, Loan};
+use encryption::{Encryption, Layout, MasterKeyConfig, Method};
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, Error, KvEngine, Peekable, WriteBatch, WriteOptions, conformance};
 use runtime::Clock;

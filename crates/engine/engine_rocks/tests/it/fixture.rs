@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use data_files::internal::DataFiles;
-use engine_rocks::internal::{Role, open_engine};
-use engine_rocks::{CfConfig, Config, RocksEngine};
+use data_files::DataFiles;
+use engine_rocks::{CfConfig, Config, RocksEngine, Role, open_engine};
 use engine_traits::{Cf, KvEngine, WriteBatch, WriteOptions};
 use online_config::ReadableSize;
 use tempfile::TempDir;

@@ -1,8 +1,7 @@
 //! The scan that skips the SSTs without a recent version.
 
 use engine_rocks::{Config, RocksEngine};
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, KvEngine, Snapshot, WriteBatch, WriteOptions};
+use engine_traits::{Cf, EngineRange, KvEngine, Snapshot, WriteBatch, WriteOptions};
 
 use crate::fixture::Directories;
 

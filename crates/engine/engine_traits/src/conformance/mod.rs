@@ -28,7 +28,6 @@ pub fn run_all<E: KvEngine>(make: impl Fn() -> E, model_cases: u32) {
 }
 
 /// Like [`run_all`], for an engine that accepts no compaction filter.
-#[doc(hidden)]
 pub fn run_reads_and_writes<E: KvEngine>(make: impl Fn() -> E, model_cases: u32) {
     points::run(&make);
     batches::run(&make);

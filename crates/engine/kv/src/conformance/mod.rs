@@ -198,7 +198,3 @@ fn scan(snapshot: &impl Snapshot, cf: Cf, opts: IterOptions) -> String {
     );
     String::from_utf8(forward).unwrap()
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `keys_outside_region`")]
-pub use self::keys_outside_region as beside;

@@ -21,8 +21,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::{mem, slice};
 
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, KvEngine};
+use engine_traits::{Cf, EngineRange, KvEngine};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
@@ -93,7 +92,6 @@ impl Deleted {
     }
 
     /// Returns a range that the destroyer will measure, for a thread that must not read files.
-    #[doc(hidden)]
     #[must_use]
     pub fn unmeasured(cf: Cf, range: EngineRange) -> Self {
         Deleted {

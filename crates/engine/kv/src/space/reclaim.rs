@@ -6,8 +6,7 @@
 
 use std::collections::VecDeque;
 
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, KvEngine, Result};
+use engine_traits::{Cf, EngineRange, KvEngine, Result};
 
 /// A range that takes less space in a column family is not compacted.
 const RANGE_BYTES_MIN: u64 = 1 << 20;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use client::internal::Deadline;
+use client::Deadline;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use txn_types::TimeStamp;

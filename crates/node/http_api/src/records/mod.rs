@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::Transaction;
-use client::internal::{Deadline, ToolClient};
+use client::{Deadline, ToolClient, Transaction};
 use parking_lot::Mutex;
 use runtime::Instant;
 

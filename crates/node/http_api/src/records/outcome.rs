@@ -17,8 +17,7 @@ use axum::http::header;
 use client::Transaction;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use txn_types::TimeStamp;
-use txn_types::internal::reserved;
+use txn_types::{TimeStamp, reserved};
 
 use super::{digest_of, expire_after, put_record};
 use crate::call::Call;

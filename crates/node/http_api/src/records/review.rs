@@ -10,10 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use client::Transaction;
-use client::internal::{Deadline, Gateway, ReadSet};
-use txn_types::TimeStamp;
-use txn_types::internal::reserved;
+use client::{Deadline, Gateway, ReadSet, Transaction};
+use txn_types::{TimeStamp, reserved};
 
 use super::deadline::{next_record_key, postponed_record_key};
 use crate::batch_reader::BatchReader;

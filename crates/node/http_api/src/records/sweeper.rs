@@ -18,8 +18,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Scan;
-use client::internal::{Deadline, Gateway, PassedLocks};
+use client::{Deadline, Gateway, PassedLocks, Scan};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::{join, join_all, select};
 use futures::{StreamExt as _, TryStreamExt as _};

@@ -2,14 +2,14 @@
 //!
 //! Snapshot isolation alone would allow write skew: two transactions could each compare the key
 //! that the other writes. So a transaction that writes commits only if all that it has compared or
-//! read is unchanged at its commit timestamp ([`client::internal::ReadSet`]). The whole request
+//! read is unchanged at its commit timestamp ([`client::ReadSet`]). The whole request
 //! takes effect there. One without writes takes effect at its snapshot.
 
 mod request;
 mod turns;
 mod view;
 
-use access::internal::Role;
+use access::Role;
 use axum::response::Response;
 use client::Transaction;
 use schemars::JsonSchema;

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
-use client::internal::ReadSet;
-use client::{Scan, Transaction};
+use client::{ReadSet, Scan, Transaction};
 use futures::TryStreamExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use txn_types::TimeStamp;
-use txn_types::internal::successor;
+use txn_types::{TimeStamp, successor};
 
 use super::request::{Operation, Range};
 use crate::batch_reader::BatchReader;

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use client::internal::Gateway;
-use client::{Error, Watch, WatchEvent, WatchOptions};
+use client::{Error, Gateway, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};

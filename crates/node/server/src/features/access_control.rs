@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use access::internal::Mode;
-use client::internal::ToolClient;
-use cluster_control::internal::access_policy::{self, AccessReport};
-use cluster_control::{Error as CallError, GrpcControl};
+use access::Mode;
+use client::ToolClient;
+use cluster_control::access_policy::AccessReport;
+use cluster_control::{Error as CallError, GrpcControl, access_policy};
 use data_dir::DataDir;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -14,10 +14,9 @@ use kvproto::kvrpcpb::LockInfo;
 use node_config::{Config, Error, NodeConfig, Result};
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
-use security::Security;
-use security::internal::{Gate, GateSettings};
-use service::internal::{AccessControl, LockResolver};
-use store_tasks::internal::StoreContext;
+use security::{Gate, GateSettings, Security};
+use service::{AccessControl, LockResolver};
+use store_tasks::StoreContext;
 use tokio::sync::OnceCell;
 use txn_types::{KeyRange, TimeStamp};
 

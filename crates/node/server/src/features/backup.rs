@@ -6,7 +6,7 @@ use backup::{BackupParts, BackupService};
 use futures::FutureExt as _;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
-use security::internal::Gate;
+use security::Gate;
 use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};

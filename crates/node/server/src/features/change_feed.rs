@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use api_version::ApiVersion;
-use cdc::internal::ChangeDataService;
-use change_feed::internal::{Hub, HubParts, Limits};
-use data_dir::internal::RememberedGaps;
-use node_config::internal::sys;
-use node_config::{CdcConfig, Result};
+use cdc::ChangeDataService;
+use change_feed::{Hub, HubParts, Limits};
+use data_dir::RememberedGaps;
+use node_config::{CdcConfig, Result, sys};
 use raftkv::RaftEngine;
-use security::internal::Gate;
+use security::Gate;
 use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};

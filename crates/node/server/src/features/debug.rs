@@ -14,8 +14,7 @@ use kvproto::debugpb::{
     RegionConsistencyCheckResponse, create_debug,
 };
 use runtime::Runtime;
-use store_tasks::NodeEngine;
-use store_tasks::internal::StoreContext;
+use store_tasks::{NodeEngine, StoreContext};
 
 use super::Services;
 use super::consistency::Checker;

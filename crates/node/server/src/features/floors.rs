@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster_control::internal::floors::{PATH, TSO_LAG_MAX_MS};
+use cluster_control::floors::{PATH, TSO_LAG_MAX_MS};
 use cluster_control::{Floors, rpc};
-use data_dir::internal::highest_id;
+use data_dir::highest_id;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use node_config::Result;

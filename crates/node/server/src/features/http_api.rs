@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 
 use api_version::ApiVersion;
-use client::internal::ToolClient;
-use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits, RecordLimits};
-use node_config::internal::sys;
-use node_config::{Error, NodeConfig, Result};
+use client::ToolClient;
+use http_api::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits, RecordLimits};
+use node_config::{Error, NodeConfig, Result, sys};
 use pd_client::RpcClient;
-use store_tasks::internal::{NodeContext, ShutdownPhase};
+use store_tasks::{NodeContext, ShutdownPhase};
 
 use crate::grpc::GrpcThreads;
 use crate::startup::Reservation;

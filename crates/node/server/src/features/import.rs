@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use data_dir::internal::format_mark;
+use data_dir::format_mark;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use sst_importer::{Importer, ImporterParts};

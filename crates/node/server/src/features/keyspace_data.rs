@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_control::internal::KEYSPACES_WITH_DATA;
-use cluster_control::rpc;
+use cluster_control::{KEYSPACES_WITH_DATA, rpc};
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use futures::FutureExt as _;
 use runtime::Runtime;
-use store_tasks::NodeEngine;
-use store_tasks::internal::StoreContext;
+use store_tasks::{NodeEngine, StoreContext};
 
 use super::Services;
 

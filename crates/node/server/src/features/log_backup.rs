@@ -1,9 +1,9 @@
 //! The store's part of a log backup: it follows the task in PD, unless that is disabled.
 
-use change_feed::internal::Hub;
-use log_backup::internal::{LogBackup, LogBackupParts, Settings};
+use change_feed::Hub;
+use log_backup::{LogBackup, LogBackupParts, Settings};
 use node_config::LogBackupConfig;
-use security::internal::Gate;
+use security::Gate;
 use store_tasks::NodeEngine;
 
 use super::access_control::own_client_config;

@@ -23,8 +23,7 @@ use external_storage::Policy;
 use node_config::Result;
 use resource_control::BackgroundLimits;
 use storage::CausalTs;
-use store_tasks::NodeEngine;
-use store_tasks::internal::{FeedReports, StoreContext};
+use store_tasks::{FeedReports, NodeEngine, StoreContext};
 
 use crate::grpc::ServiceFactory;
 use crate::status::NodeState;

@@ -14,11 +14,10 @@ use kvproto::deadlock::create_deadlock;
 use lock_manager::{Detector, DetectorLimits, Role};
 use online_config::ReadableSize;
 use pd_client::PdClient;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient};
 use service::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
 use storage::Storage;
-use store_tasks::NodeEngine;
-use store_tasks::internal::StoreContext;
+use store_tasks::{NodeEngine, StoreContext};
 
 use super::Services;
 

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use api_version::ApiVersion;
-use cluster_control::internal::range_count::{Bounds, PATH, RangeCount};
+use cluster_control::range_count::{Bounds, PATH, RangeCount};
 use cluster_control::rpc;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot};
 use futures::FutureExt as _;
 use runtime::{Runtime, Shutdown};
-use storage::internal::destroyed_ranges;
-use store_tasks::NodeEngine;
-use store_tasks::internal::StoreContext;
+use storage::destroyed_ranges;
+use store_tasks::{NodeEngine, StoreContext};
 use txn_types::{Key, KeyRange, Lock, TimeStamp, WriteRef};
 
 use super::Services;

@@ -12,8 +12,7 @@ use node_config::ServerConfig;
 use parking_lot::Mutex;
 use pd_client::PdClient;
 use runtime::{Instant, Runtime};
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use service::ForwardTargets;
 
 /// The list of stores is fetched again after this time, and after a tenth of it for an unknown

@@ -11,9 +11,10 @@ use grpcio::Environment;
 use kv::Engine;
 use lock_manager::LockManager;
 use node_config::{Error, Result};
+use raft_transport::ServiceIdentity;
 use runtime::{Runtime, Timer};
-use security::internal::Recipient;
-use service::{HealthService, InFlight, Service, ServiceIdentity, ServingStatus};
+use security::Recipient;
+use service::{HealthService, InFlight, Service, ServingStatus};
 use storage::Storage;
 
 use super::builder::{BuilderFactory, GrpcBuilderFactory as _, MESSAGE_BYTES_MAX};

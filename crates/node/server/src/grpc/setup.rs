@@ -5,15 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use kv::Engine;
 use lock_manager::LockManager;
-use node_config::internal::ConfigController;
-use node_config::{Error, Result, ServerConfig};
+use node_config::{ConfigController, Error, Result, ServerConfig};
+use raft_transport::{RaftInbox, SnapshotInbox};
 use runtime::Runtime;
 use security::Security;
-use service::internal::{AccessControl, GrpcYield};
-use service::{ForwardTargets, RaftInbox, Service, SlowLog, SnapshotInbox};
+use service::{AccessControl, ForwardTargets, GrpcYield, Service, SlowLog};
 
 use super::{GrpcThreads, ServiceFactory};
 

@@ -9,8 +9,8 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{Channel, ChannelBuilder, ConnectivityState, EnvBuilder, Environment};
-use service::internal::GrpcYield;
-use store_tasks::internal::{NodeContext, ShutdownPhase};
+use service::GrpcYield;
+use store_tasks::{NodeContext, ShutdownPhase};
 
 /// How long a shutdown waits for gRPC threads, which may hold the engine.
 const THREADS_END_MAX: Duration = Duration::from_secs(5);

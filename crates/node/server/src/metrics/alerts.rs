@@ -5,7 +5,7 @@
 //! aggregation keeps the optional target label `cluster`, so one Prometheus can watch several
 //! clusters.
 
-use pd::health::{Condition, Verdict};
+use pd_health::{Condition, Verdict};
 
 /// Selects the scrape jobs of docs/operate/monitoring.md, for metrics that other programs expose
 /// too.

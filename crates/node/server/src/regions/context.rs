@@ -14,25 +14,25 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use concurrency_manager::ConcurrencyManager;
-use data_dir::Identity;
-use data_dir::internal::{format_mark, local_region};
-use data_files::internal::DataFiles;
+use data_dir::{Identity, format_mark, local_region};
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedSender;
 use grpcio::Environment;
 use kv::{LocalEngine, OnFatal};
 use node_config::{Config, Error, Result};
 use pd_client::PdClient;
-use raft_transport::internal::client_with_links;
-use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
+use raft_transport::{
+    ConnectionSettings, Links, RaftClient, RaftReports, ServiceIdentity, SnapshotLimits,
+    client_with_links,
+};
 use runtime::{Runtime, Shutdown};
 use security::Security;
-use service::ServiceIdentity;
 use store_tasks::RegionEvent;
 
 use super::addresses::PdAddressResolver;
 
-/// The resources that a node passes to the constructor of its [`NodeEngine`](crate::NodeEngine).
+/// The resources that a node passes to the constructor of its [`NodeEngine`](store_tasks::NodeEngine).
 #[non_exhaustive]
 pub struct EngineContext<E> {
     /// The key-value engine that holds the data of all regions.

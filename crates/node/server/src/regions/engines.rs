@@ -4,9 +4,8 @@
 
 use std::path::Path;
 
-use data_files::internal::DataFiles;
-use engine_rocks::RocksEngine;
-use engine_rocks::internal::{Role, open_engine, verify_database};
+use data_files::DataFiles;
+use engine_rocks::{RocksEngine, Role, open_engine, verify_database};
 use engine_traits::KvEngine;
 use node_config::{Config, NodeConfig, Result};
 

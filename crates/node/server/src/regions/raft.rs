@@ -3,16 +3,13 @@
 
 use std::sync::Arc;
 
-use data_dir::internal::{format_mark, raft_log_error, raftstore_error};
+use data_dir::{format_mark, raft_log_error, raftstore_error};
 use engine_traits::KvEngine;
-use node_config::internal::sys;
-use node_config::{Config, RaftEngineConfig, Result};
-use raft_log_engine::internal::{LogOwner, open_log};
-use raft_log_engine::{CachedLog, RaftLog, TimedLog};
+use node_config::{Config, RaftEngineConfig, Result, sys};
+use raft_log_engine::{CachedLog, LogOwner, RaftLog, TimedLog, open_log};
 use raftkv::{Inbox, Options, RaftEngine, Start};
-use raftstore::internal::open_staged_ssts;
-use store_tasks::PdSplitIds;
-use store_tasks::internal::metrics;
+use raftstore::open_staged_ssts;
+use store_tasks::{PdSplitIds, metrics};
 
 use super::EngineContext;
 use super::transport::NodeTransport;

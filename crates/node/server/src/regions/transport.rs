@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use futures::channel::mpsc::UnboundedSender;
 use kvproto::raft_serverpb::RaftMessage;
-use raft_transport::RaftClient;
-use raft_transport::internal::send_all;
+use raft_transport::{RaftClient, send_all};
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 use store_tasks::RegionEvent;

@@ -4,14 +4,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use cluster_control::access_policy::CHECKS_ROLES;
 use cluster_control::extension::StoreProfile;
-use cluster_control::internal::access_policy::CHECKS_ROLES;
 use cluster_control::settings::{self, Conflict};
 use grpcio::Environment;
 use kvproto::metapb::Store;
 use node_config::{Config, Error, Result};
-use pd::stores::is_gone;
 use pd_client::PdClient;
+use pd_core::stores::is_gone;
 use security::Security;
 
 use super::duplicate_store::is_running_at;

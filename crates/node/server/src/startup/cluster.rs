@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster_control::extension::Extension as _;
-use concurrency_manager::ConcurrencyManager;
-use concurrency_manager::internal::LocalTso;
-use data_dir::Identity;
-use data_dir::internal::{PdLocation, bootstrap, check_pd};
+use concurrency_manager::{ConcurrencyManager, LocalTso};
+use data_dir::{Identity, PdLocation, bootstrap, check_pd};
 use engine_traits::KvEngine;
 use kvproto::metapb::{Store, StoreLabel};
 use node_config::{COMPATIBLE_VERSION, Result};
 use pd_client::{PdClient as _, RpcClient};
 use pd_group::Host as _;
-use store_tasks::internal::{ShutdownPhase, first_max_ts_limit, load_safe_point};
+use store_tasks::{ShutdownPhase, first_max_ts_limit, load_safe_point};
 
 use super::Startup;
 use super::admission::{self, Admission};
@@ -45,7 +43,7 @@ impl Pd {
         let handle = self.embedded.as_ref()?.online_settings();
 
         Some(Box::new(move || {
-            pd_group::internal::latest_timestamp(&handle).map(Into::into)
+            pd_group::latest_timestamp(&handle).map(Into::into)
         }))
     }
 }

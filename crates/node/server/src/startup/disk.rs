@@ -6,17 +6,15 @@
 use std::sync::atomic::Ordering;
 
 use cluster_control::Floors;
-use data_dir::internal::{
+use data_dir::{
     ClusterFile, DataEncryption, Generations, check_format, format_mark, highest_id,
     raft_log_error, read_ident,
 };
 use engine_traits::KvEngine;
-use node_config::internal::ConfigController;
-use node_config::{Error, Result};
-use pd_group::Host as _;
-use pd_group::internal::verify_member_log;
-use raft_log_engine::internal::{LogOwner, verify_log};
-use store_tasks::internal::ShutdownPhase;
+use node_config::{ConfigController, Error, Result};
+use pd_group::{Host as _, verify_member_log};
+use raft_log_engine::{LogOwner, verify_log};
+use store_tasks::ShutdownPhase;
 
 use super::Startup;
 use super::cluster::pd_link;

@@ -9,8 +9,7 @@ use grpcio::{CallOption, Environment};
 use kvproto::kvrpcpb::GetHealthFeedbackRequest;
 use kvproto::metapb::Store;
 use kvproto::tikvpb::TikvClient;
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 
 /// The delay added to startup if the store's previous address drops packets.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

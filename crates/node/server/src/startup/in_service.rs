@@ -8,8 +8,7 @@ use data_dir::Identity;
 use futures::FutureExt as _;
 use futures::future::join;
 use node_config::Result;
-use store_tasks::NodeEngine;
-use store_tasks::internal::{NodeContext, ShutdownPhase, StoreContext};
+use store_tasks::{NodeContext, NodeEngine, ShutdownPhase, StoreContext};
 
 use super::Startup;
 use super::cluster::Pd;

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use node_config::ServerConfig;
-use raft_transport::internal::{LinkListener, ListenerOptions};
-use store_tasks::NodeEngine;
-use store_tasks::internal::{ShutdownPhase, StoreContext};
+use raft_transport::{LinkListener, ListenerOptions};
+use store_tasks::{NodeEngine, ShutdownPhase, StoreContext};
 
 use super::serve::service_identity;
 use crate::status::NodeState;

@@ -23,12 +23,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use data_dir::Identity;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use kv::OnFatal;
 use node_config::{NodeConfig, Result};
 use service::SlowLog;
-use store_tasks::NodeEngine;
-use store_tasks::internal::{NodeContext, start_scrub};
+use store_tasks::{NodeContext, NodeEngine, start_scrub};
 
 pub(crate) use self::reservation::Reservation;
 use crate::features::{Services, http_api};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::PD_BACKOFF_MAX;
+use client::PD_BACKOFF_MAX;
 use grpcio::Environment;
 use node_config::{Error, Result};
 use pd_client::{PdClient as _, RpcClient};

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use node_config::{Config, Result};
-use security::internal::Gate;
-use security::{ClientCertificate, HttpVersions};
-use store_tasks::internal::ShutdownPhase;
+use security::{ClientCertificate, Gate, HttpVersions};
+use store_tasks::ShutdownPhase;
 
 use super::Startup;
 use super::reservation::{Reservation, advertised};

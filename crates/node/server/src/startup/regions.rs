@@ -10,12 +10,11 @@ use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use node_config::{Config, Result};
 use pd_client::{PdClient as _, RpcClient};
 use raft_transport::SnapshotLimits;
-use security::internal::Gate;
-use store_tasks::internal::{
-    FeedReports, HeartbeatSources, ShutdownPhase, StoreContext, start_disk_watch, start_heartbeats,
-    start_stale_peer_checks,
+use security::Gate;
+use store_tasks::{
+    FeedReports, HeartbeatSources, NodeEngine, RegionEvent, ShutdownPhase, StoreContext,
+    start_disk_watch, start_heartbeats, start_stale_peer_checks,
 };
-use store_tasks::{NodeEngine, RegionEvent};
 
 use super::cluster::{Member, Pd};
 use super::pd_link::retry_until_pd_responds;

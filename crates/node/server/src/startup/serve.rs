@@ -8,18 +8,16 @@ use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use lock_manager::Detector;
-use node_config::Result;
-use node_config::internal::sys;
+use node_config::{Result, sys};
 use pd_client::PdClient as _;
-use raft_transport::internal::{LinkListener, gated_liveness_service};
-use security::internal::Gate;
-use service::{HealthService, ServiceIdentity, SlowLog};
+use raft_transport::{LinkListener, ServiceIdentity, gated_liveness_service};
+use security::Gate;
+use service::{HealthService, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
-use store_tasks::internal::{
-    NodeContext, ShutdownPhase, StoreContext, control_handler, follow_resource_groups, start_gc,
-    start_load_split, start_region_watch, start_resolved_ts,
+use store_tasks::{
+    ControlHandler, NodeContext, NodeEngine, ShutdownPhase, StoreContext, control_handler,
+    follow_resource_groups, start_gc, start_load_split, start_region_watch, start_resolved_ts,
 };
-use store_tasks::{ControlHandler, NodeEngine};
 use yatp::Pool;
 
 use super::Startup;

@@ -3,8 +3,7 @@
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use node_config::Error;
-use node_config::internal::Persist;
+use node_config::{Error, Persist};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

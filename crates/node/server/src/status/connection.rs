@@ -14,11 +14,10 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Extension;
-use http_port::internal::{Accepted, Http1Limits, accept_all};
+use http_port::{Accepted, Http1Limits, accept_all};
 use hyper_util::service::TowerToHyperService;
 use runtime::{Shutdown, Timer};
-use security::internal::{Gate, IncomingLink, begins_link, identity_of};
-use security::{HttpAcceptor, Peer};
+use security::{Gate, HttpAcceptor, IncomingLink, Peer, begins_link, identity_of};
 use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;

@@ -4,7 +4,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use encryption::internal::MasterKeyChange;
+use encryption::MasterKeyChange;
 use node_config::Error;
 use serde_json::{Value, json};
 

@@ -30,12 +30,10 @@ use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use http_port::internal::EventLoop;
-use node_config::internal::ConfigController;
-use node_config::{Error, Result};
+use http_port::EventLoop;
+use node_config::{ConfigController, Error, Result};
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
-use security::HttpAcceptor;
-use security::internal::Gate;
+use security::{Gate, HttpAcceptor};
 
 pub(crate) use self::node_state::NodeState;
 pub(crate) use self::readiness::Readiness;

@@ -4,18 +4,17 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use data_dir::Identity;
-use data_dir::internal::{ClusterFile, DataEncryption, StoredTimestamps};
+use data_dir::{ClusterFile, DataEncryption, Identity, StoredTimestamps};
 use futures::future::BoxFuture;
 use kvproto::metapb;
-use node_config::internal::ConfigController;
+use node_config::ConfigController;
 use parking_lot::Mutex;
 use pd_group::Host as _;
-use raft_transport::internal::LinkListener;
-use raftkv::PeerStatus;
+use raft_transport::LinkListener;
+use raftstore::PeerStatus;
 use resource_control::BackgroundLimits;
 use serde_json::{Value, json};
-use store_tasks::internal::NodeContext;
+use store_tasks::NodeContext;
 
 use super::readiness::{Readiness, Standing};
 

@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prometheus::{Encoder as _, TextEncoder};
 use serde::Deserialize;
-use store_tasks::internal::metrics;
+use store_tasks::metrics;
 
 use super::{Node, error_response, json, parameters};
 

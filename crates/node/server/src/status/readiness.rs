@@ -93,7 +93,7 @@ impl Readiness {
         let Ok(Ok(mut stores)) = self.runtime.timer.timeout(TIMEOUT, listing).await else {
             return Standing::default();
         };
-        stores.retain(|store| !pd::stores::is_gone(store));
+        stores.retain(|store| !pd_core::stores::is_gone(store));
         let store_ids: BTreeSet<u64> = stores.iter().map(|store| store.get_id()).collect();
 
         let is_registered = store_ids.contains(&self.store_id);

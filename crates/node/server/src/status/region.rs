@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use kvproto::metapb;
-use raftkv::{MemberStatus, PeerStatus};
+use raftstore::{MemberStatus, PeerStatus};
 use serde_json::{Map, Value, json};
 
 use super::{Node, error_response, json};

@@ -2,15 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use access::internal::{HttpRule, Need};
+use access::{HttpRule, Need};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get, post, put};
-use security::Peer;
-use security::internal::{Gate, Identity};
+use security::{Gate, Identity, Peer};
 
 use super::node_state::NodeState;
 use super::{Shared, config, encryption, error_response, heap, pages, region, symbols};

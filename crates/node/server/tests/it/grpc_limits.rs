@@ -12,7 +12,7 @@ use kvproto::healthpb::{HealthCheckRequest, HealthClient};
 use kvproto::kvrpcpb::RawPutRequest;
 use online_config::{ReadableDuration, ReadableSize};
 use server::NodeBuilder;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::{client, config, context, get, put, stop};
 

@@ -12,12 +12,13 @@ use futures::future::{self, BoxFuture, Shared};
 use futures::stream::{self, Stream, StreamExt as _};
 use kv::in_memory_locks::LockTableLimits;
 use kv::{
-    DiskStatus, Engine, LocalEngine, LocalRegion, LocalSnapshot, SnapshotContext, Subscribed,
+    DiskStatus, Engine, LocalEngine, LocalRegion, RegionSnapshot, SnapshotContext, Subscribed,
     WriteData, WriteEvent, region_error,
 };
 use kvproto::{kvrpcpb, metapb, pdpb};
-use server::{EngineContext, NodeEngine, Result};
-use service::{RaftInbox, SnapshotInbox};
+use raft_transport::{RaftInbox, SnapshotInbox};
+use server::{EngineContext, Result};
+use store_tasks::NodeEngine;
 use txn_types::{Key, TimeStamp};
 
 /// Resolves when the region has a leader.

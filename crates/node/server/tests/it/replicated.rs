@@ -19,7 +19,7 @@ use runtime::Runtime;
 use security::Security;
 use server::config::Config;
 use server::{Node, NodeBuilder};
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::{client, config, context, get, http_get, http_request, put, stop};
 

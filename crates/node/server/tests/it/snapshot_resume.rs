@@ -16,9 +16,9 @@ use grpcio::{
 };
 use kvproto::raft_serverpb::{Done, SnapshotChunk};
 use kvproto::tikvpb::{Tikv, create_tikv};
+use raft_transport::SnapshotEnd;
 use runtime::Runtime;
-use server::SnapshotEnd;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::MemEngines;
 use crate::transport::{Cluster, Member, TIMEOUT, register, snapshot};

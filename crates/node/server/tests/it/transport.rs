@@ -15,13 +15,15 @@ use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotCFFile};
 use online_config::ReadableSize;
 use pd_client::{PdClient as _, RpcClient};
 use protobuf::Message as _;
+use raft_transport::{
+    InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotFiles, SnapshotInbox,
+};
 use runtime::Runtime;
 use security::Security;
 use server::config::Config;
-use server::{Node, NodeBuilder, RaftClient, RaftReports, SnapshotEnd};
-use service::{InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox};
+use server::{Node, NodeBuilder};
 use tempfile::TempDir;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::{MemEngines, config, start, stop};
 use crate::regions::TestRegions;

@@ -2,12 +2,12 @@
 //!
 //! Only keys count. `Context.keyspace_id` is whatever the client says.
 
-use access::internal::KeyKind::{Raw, Txn};
-use access::internal::{Denial, KeyKind, Keys, Role, Roles};
+use access::KeyKind::{Raw, Txn};
+use access::{Denial, KeyKind, Keys, Role, Roles};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb as pb;
-use txn_types::internal::reserved;
+use txn_types::reserved;
 
 use super::Hints;
 use crate::rpcs::messages::CoprocessorRequest;

@@ -17,8 +17,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use access::internal::KeyKind::Txn;
-use access::internal::{Keys, Rights, Role};
+use access::KeyKind::Txn;
+use access::{Keys, Rights, Role};
 use api_version::KvFormat;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -31,8 +31,7 @@ use kvproto::kvrpcpb::{
 use lock_manager::LockManager;
 use storage::Storage;
 use tracker::TrackerHandle;
-use txn_types::internal::successor;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, successor};
 
 use crate::message::{Failure, Response};
 use crate::{errors, txn};

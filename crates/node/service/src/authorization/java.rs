@@ -6,7 +6,7 @@
 //! up only after a gRPC status, which the reads retry.
 
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode};
-use security::internal::REJECTION_WORDS;
+use security::REJECTION_WORDS;
 
 use crate::call::Call;
 use crate::errors;

@@ -7,8 +7,8 @@ pub(crate) mod java;
 
 use std::sync::{Arc, LazyLock};
 
-use access::internal::{Denial, Need, Role, Roles, Rule, rpc_rule};
-use security::internal::{Caller, Gate};
+use access::{Denial, Need, Role, Roles, Rule, rpc_rule};
+use security::{Caller, Gate};
 use txn_types::TimeStamp;
 
 pub(crate) use self::claims::Claims;

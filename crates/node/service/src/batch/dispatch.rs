@@ -19,7 +19,7 @@ use kvproto::tikvpb::{
 use lock_manager::LockManager;
 use protobuf::Message;
 use runtime::Instant;
-use security::internal::Caller;
+use security::Caller;
 use tracker::TrackerHandle;
 
 use super::Event;

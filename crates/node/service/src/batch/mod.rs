@@ -63,9 +63,8 @@ use kvproto::tikvpb::{
     BatchCommandsResponse_Response_oneof_cmd as Response,
 };
 use lock_manager::LockManager;
-use runtime::Instant;
-use runtime::internal::{deferrable, with_deferred_wakeups};
-use security::internal::Caller;
+use runtime::{Instant, deferrable, with_deferred_wakeups};
+use security::Caller;
 use storage::{GetCommand, RawGetCommand};
 
 use crate::message::Request as _;

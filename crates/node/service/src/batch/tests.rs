@@ -20,7 +20,7 @@ use storage::{RunConsumer as _, Storage};
 use txn_types::TimeStamp;
 
 use super::*;
-use crate::ServiceIdentity;
+use raft_transport::ServiceIdentity;
 
 mod bursts;
 mod costs;

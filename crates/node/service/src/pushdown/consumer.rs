@@ -2,14 +2,14 @@
 
 use std::task::{self, Poll};
 
-use coprocessor::internal::{
-    PLAN_EXPANSION_MAX, Pace, QUICK_PLAN_BYTES_MAX, TurnEnd, end_input, run_turn,
+use coprocessor::{
+    Job, JobOptions, PLAN_EXPANSION_MAX, Progress, QUICK_PLAN_BYTES_MAX, TurnEnd, end_input,
+    run_turn,
 };
-use coprocessor::{Job, JobOptions, Progress};
 use futures::channel::mpsc::Sender;
 use kvproto::coprocessor::{KeyRange, Response};
-use storage::internal::{Next, PlanCost, Thread, TurnConsumer};
-use storage::{Caching, RangeOptions};
+use sql_types::Pace;
+use storage::{Caching, Next, PlanCost, RangeOptions, Thread, TurnConsumer};
 use tipb::Bytes;
 use txn_types::TimeStamp;
 
@@ -17,7 +17,7 @@ enum JobState {
     /// The job is built on the read pool, not on the thread of gRPC.
     Pending,
     Running(Box<Job>),
-    Failed(coprocessor::Error),
+    Failed(sql_types::Error),
 }
 
 /// Why a job takes no further row.
@@ -87,7 +87,7 @@ impl Consumer {
         }
     }
 
-    fn try_turn(&mut self, pace: &Pace) -> coprocessor::Result<Next> {
+    fn try_turn(&mut self, pace: &Pace) -> sql_types::Result<Next> {
         let JobState::Running(job) = &mut self.state else {
             return Ok(Next::Finish);
         };
@@ -107,7 +107,7 @@ impl Consumer {
             response.set_range(take_scanned(job, &mut self.uncovered));
             stream
                 .start_send(response)
-                .map_err(|error| coprocessor::Error::plan(error.to_string()))?;
+                .map_err(|error| sql_types::Error::plan(error.to_string()))?;
         }
 
         self.end = match progress {
@@ -119,7 +119,7 @@ impl Consumer {
         self.try_turn(pace)
     }
 
-    fn final_response(mut self, caching: Caching) -> coprocessor::Result<Response> {
+    fn final_response(mut self, caching: Caching) -> sql_types::Result<Response> {
         let job = match self.state {
             JobState::Running(job) => job,
             JobState::Failed(error) => return Err(error),

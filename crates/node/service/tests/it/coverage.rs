@@ -7,8 +7,8 @@ use futures::StreamExt as _;
 use futures::executor::block_on;
 use grpcio::RpcStatusCode;
 use kvproto::raft_serverpb::RaftMessage;
+use raft_transport::{InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox};
 use service::rpc_table::{RPCS, Shape, State};
-use service::{InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox};
 
 use crate::fixture::Fixture;
 

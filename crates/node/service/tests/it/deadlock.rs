@@ -14,7 +14,7 @@ use lock_manager::{
 use parking_lot::Mutex;
 use runtime::Runtime;
 use service::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -17,11 +17,12 @@ use kv::{Engine as _, LocalEngine, LocalRegion};
 use kvproto::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
 use kvproto::tikvpb::{TikvClient, create_tikv};
 use lock_manager::NoDetector;
+use raft_transport::{RaftInbox, ServiceIdentity, SnapshotInbox};
 use runtime::Runtime;
-use service::{HealthService, InFlight, RaftInbox, Service, ServiceIdentity, SnapshotInbox};
+use service::{HealthService, InFlight, Service};
 use storage::{CausalTs, Storage, TsoSource};
 use test_support::bytes_rpc;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 use txn_types::TimeStamp;
 
 pub(crate) const CLUSTER: u64 = 7;

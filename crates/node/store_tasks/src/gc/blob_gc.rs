@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use engine_traits::KvEngine as _;
-use engine_traits::internal::{BlobGc, SpaceNeed};
+use engine_traits::{BlobGc, KvEngine as _, SpaceNeed};
 use kv::DiskStatus;
 use runtime::{Elapsed, Shutdown, Timer};
 

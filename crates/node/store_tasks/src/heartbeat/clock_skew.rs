@@ -29,7 +29,7 @@ impl ClockSkew {
 
 #[cfg(test)]
 mod tests {
-    use test_support::log::logged;
+    use test_tools::log::logged;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_control::store_warnings::ProcessUsage;
-use node_config::internal::sys;
+use node_config::sys;
 use parking_lot::Mutex;
 use procfs::WithCurrentSystemInfo as _;
 use procfs::process::Process;

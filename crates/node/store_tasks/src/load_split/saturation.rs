@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use node_config::internal::sys;
+use node_config::sys;
 use procfs::ProcResult;
 use procfs::process::Process;
 use runtime::{Clock, Instant};

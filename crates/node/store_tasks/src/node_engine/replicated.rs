@@ -8,9 +8,11 @@ use kv::DiskStatus;
 use kv::in_memory_locks::LockTableLimits;
 use kvproto::{metapb, pdpb};
 use liveness::Liveness;
-use raftkv::{PeerStatus, RaftEngine, SplitConfig};
-use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
-use service::{RaftInbox, SnapshotInbox};
+use raft_transport::{RaftInbox, SnapshotInbox};
+use raftkv::{RaftEngine, SplitConfig};
+use raftstore::{
+    ConsistencyReport, LeaderProgress, PeerStatus, RecoveryStep, ReplicaReport, StoreMeta,
+};
 use txn_types::TimeStamp;
 
 use super::NodeEngine;

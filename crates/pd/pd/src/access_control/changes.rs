@@ -1,9 +1,9 @@
 //! Changes of the policy, and the checks that keep one from stopping the cluster.
 
-use access::internal::{Decision, Grant, Mode, Need, Policy, PolicyError, Prefix, Rights, Role};
+use access::{Decision, Grant, Mode, Need, Policy, PolicyError, Prefix, Rights, Role};
 use cluster_control::Error as CallError;
-use cluster_control::internal::access_policy::AccessReport;
-use security::internal::Caller;
+use cluster_control::access_policy::AccessReport;
+use security::Caller;
 
 use super::distribution::{self, Servers};
 use crate::Error;

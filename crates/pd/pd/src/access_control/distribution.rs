@@ -8,14 +8,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::internal::{POLICY_KEY, Policy};
-use cluster_control::Error as CallError;
-use cluster_control::internal::access_policy::{self, AccessReport};
+use access::{POLICY_KEY, Policy};
+use cluster_control::access_policy::AccessReport;
+use cluster_control::{Error as CallError, access_policy};
 use futures::future::{join_all, select};
 use parking_lot::Mutex;
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
-use pd_scheduler::internal::documents;
+use pd_scheduler::documents;
 use runtime::Instant;
 use serde::Serialize;
 use serde_json::json;

@@ -1,12 +1,12 @@
 //! The etcd keys that a request names, through any of the three services that reach them.
 
-use access::internal::{Denial, EtcdUse, Roles};
-use cluster_control::internal::log_task;
+use access::{Denial, EtcdUse, Roles};
+use cluster_control::log_task;
 use grpcio::{RpcContext, RpcStatus};
 use kvproto::etcdserverpb::{self as etcd, RequestOp_oneof_request as Operation};
 use kvproto::meta_storagepb as meta;
 use pd_core::state::PdState;
-use security::internal::{Caller, Rejection};
+use security::{Caller, Rejection};
 use txn_types::KeyRange;
 
 use crate::service::Shared;

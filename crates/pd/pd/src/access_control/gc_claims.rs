@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use access::internal::{BARRIER_OWNERS_KEY, Denial, Need, Role};
-use cluster_control::internal::log_task;
+use access::{BARRIER_OWNERS_KEY, Denial, Need, Role};
+use cluster_control::log_task;
 use kvproto::pdpb;
 use pd_core::gc::{GC_WORKER, Moment};
 use pd_core::state::PdState;
-use pd_scheduler::internal::documents;
-use security::internal::{Caller, Rejection};
+use pd_scheduler::documents;
+use security::{Caller, Rejection};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -1,9 +1,9 @@
 //! Confines a scoped role to the regions and the gaps that have some of its keys.
 
-use access::internal::{Decision, Denial, KeyKind, Keys, Need, Role, Roles};
-use cluster_control::internal::gap_records::Gap;
+use access::{Decision, Denial, KeyKind, Keys, Need, Role, Roles};
+use cluster_control::gap_records::Gap;
 use kvproto::pdpb::ScatterRegionRequest;
-use security::internal::{Caller, Rejection};
+use security::{Caller, Rejection};
 use txn_types::KeyRange;
 
 use crate::service::Shared;

@@ -1,11 +1,9 @@
 //! Publishes a health check as metrics, under PD's names where it has the same series.
 
-use cluster_control::internal::SCOPED_BACKUP_PREFIX;
-use cluster_control::last_backup;
+use cluster_control::{SCOPED_BACKUP_PREFIX, last_backup};
 use kvproto::metapb::StoreState;
 use pd_etcd::EtcdState;
-use pd_health::internal::{Reach, StoreHealth, Survey};
-use pd_health::{Condition, Report, Verdict};
+use pd_health::{Condition, Reach, Report, StoreHealth, Survey, Verdict};
 use prometheus::GaugeVec;
 
 use crate::metrics::{

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_control::internal::RESTORE_PREFIX;
-use pd_health::internal::{Job, StoreStatus, Survey};
+use cluster_control::RESTORE_PREFIX;
+use pd_health::{Job, StoreStatus, Survey};
 
 use crate::service::Shared;
 use crate::service::global_config::values_under;

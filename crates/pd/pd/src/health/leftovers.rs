@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_control::internal::RESTORE_PREFIX;
+use cluster_control::RESTORE_PREFIX;
 use pd_core::gc::FOREVER;
 use pd_core::state::PdState;
-use pd_gc::internal::LogTask;
-use pd_health::internal::{BlockingBarrier, Leftovers, LogBackup};
-use pd_scheduler::internal::evictions;
+use pd_gc::LogTask;
+use pd_health::{BlockingBarrier, Leftovers, LogBackup};
+use pd_scheduler::evictions;
 
 use crate::service::{Shared, global_config};
 

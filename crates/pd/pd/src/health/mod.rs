@@ -14,9 +14,8 @@ use std::time::Duration;
 
 use futures::future::select;
 use parking_lot::Mutex;
-use pd_health::internal::{Check, HISTORY_PREFIX, History, Sample, View, evaluate};
-pub use pd_health::{Condition, Report, Verdict};
-use pd_meta::meta_store::MetaStore;
+use pd_etcd::meta_store::MetaStore;
+use pd_health::{Check, HISTORY_PREFIX, History, Sample, View, evaluate};
 
 pub(crate) use self::jobs::running_jobs;
 use self::survey::Scope;

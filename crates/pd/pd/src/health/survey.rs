@@ -16,8 +16,8 @@ use kvproto::metapb::Peer;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use pd_core::stores::{Condition as StoreCondition, is_gone, is_removed};
-use pd_health::internal::{Reach, RegionGroups, StoreHealth, Survey};
-use pd_scheduler::internal::{CorruptDocument, Error as SchedulerError, placement_settings};
+use pd_health::{Reach, RegionGroups, StoreHealth, Survey};
+use pd_scheduler::{CorruptDocument, Error as SchedulerError, placement_settings};
 
 use super::leftovers;
 use crate::service::Shared;

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Body, Http, HttpResult, Json, bad_request, config, format, number};
-use crate::health::{self, Report};
+use crate::health;
 use crate::members::{leader_priorities, plan_leader_priority};
+use pd_health::Report;
 
 pub(super) async fn version(State(http): State<Http>) -> Json<Value> {
     Json(json!({ "version": version_text(&http) }))

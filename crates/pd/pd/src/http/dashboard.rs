@@ -15,7 +15,7 @@ use logger::Redacted;
 use pd_core::gc::FOREVER;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
-use pd_health::internal::{Check, KEPT_MS, StoreHealth, Survey};
+use pd_health::{Check, KEPT_MS, StoreHealth, Survey};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -6,8 +6,7 @@
 use axum::extract::{Path, Query, State};
 use pd_core::state::PdState;
 use pd_core::stores::find_store;
-use pd_scheduler::internal as scheduler;
-use pd_scheduler::internal::evictions::{Evictions, NAME};
+use pd_scheduler::evictions::{Evictions, NAME};
 use serde_json::{Map, Value, json};
 
 use super::schedule::no_scheduler;
@@ -22,7 +21,7 @@ pub(super) async fn read(http: &Http) -> HttpResult<Evictions> {
 
 async fn change(
     http: &Http,
-    edit: impl FnOnce(&PdState, &mut Evictions) -> scheduler::Result<()> + Send + 'static,
+    edit: impl FnOnce(&PdState, &mut Evictions) -> pd_scheduler::Result<()> + Send + 'static,
 ) -> HttpResult<()> {
     let now = http.unix_seconds();
     let plan = move |state: &PdState, cluster_id| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(super) use pd_scheduler::internal::format::{hex_key, time};
+pub(super) use pd_scheduler::format::{hex_key, time};
 
 /// A size with up to four digits and a binary unit: `99.5GiB`.
 pub(super) fn size(bytes: u64) -> String {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use pd_core::regions::before_end;
-use pd_scheduler::internal::{HotRange, Rates};
+use pd_scheduler::{HotRange, Rates};
 use serde_json::{Value, json};
 
 const ROWS_MAX: usize = 20;

@@ -6,8 +6,8 @@ use axum::extract::{RawQuery, State};
 use kvproto::metapb::{Peer, PeerRole};
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
-use pd_scheduler::internal::format::or_empty;
-use pd_scheduler::internal::{Rate, Rates, Traffic};
+use pd_scheduler::format::or_empty;
+use pd_scheduler::{Rate, Rates, Traffic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

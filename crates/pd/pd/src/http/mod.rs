@@ -1,5 +1,5 @@
 //! The HTTP API for monitors, operators and clients. It only translates: reads come from
-//! [`state`](crate::state), and writes go through the same plans as gRPC.
+//! [`state`](pd_core::state), and writes go through the same plans as gRPC.
 //!
 //! An error is a JSON string with upstream PD's status code. The duration and size of a request
 //! are bounded; the port authenticates connections and checks roles.
@@ -42,7 +42,6 @@ use axum::routing::get;
 use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_etcd::EtcdState;
-use pd_scheduler::internal as scheduler;
 use serde::Serialize;
 
 pub use roles::http_rules;
@@ -85,7 +84,7 @@ impl Http {
     /// gets the store and the cluster id.
     async fn read_documents<R>(
         &self,
-        read: impl FnOnce(&EtcdState, u64) -> scheduler::Result<R>,
+        read: impl FnOnce(&EtcdState, u64) -> pd_scheduler::Result<R>,
     ) -> HttpResult<R> {
         let shared = self.shared();
         let read = |state: &PdState| Ok(read(state.etcd(), shared.cluster_id)?);
@@ -96,7 +95,7 @@ impl Http {
     /// latest state and the cluster id.
     async fn write(
         &self,
-        plan: impl FnOnce(&PdState, u64) -> scheduler::Result<Vec<Change>> + Send + 'static,
+        plan: impl FnOnce(&PdState, u64) -> pd_scheduler::Result<Vec<Change>> + Send + 'static,
     ) -> Result<()> {
         let cluster_id = self.shared().cluster_id;
         let plan = move |state: &PdState| Ok((plan(state, cluster_id)?, ()));
@@ -146,7 +145,6 @@ pub(crate) fn router(service: Service, config: PdConfig) -> Router {
 }
 
 /// Returns the route of this member's CPU profile, which may take longer than other requests.
-#[doc(hidden)]
 pub fn profile_route(runtime: runtime::Runtime) -> Router {
     let profile = move |uri, headers| diagnostics::cpu_profile(runtime, uri, headers);
     Router::new().route("/pd/api/v1/debug/pprof/profile", get(profile))
@@ -202,8 +200,8 @@ impl From<Error> for HttpError {
     }
 }
 
-impl From<scheduler::Error> for HttpError {
-    fn from(error: scheduler::Error) -> HttpError {
+impl From<pd_scheduler::Error> for HttpError {
+    fn from(error: pd_scheduler::Error) -> HttpError {
         Error::from(error).into()
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use pd_scheduler::internal::OperatorRequest;
+use pd_scheduler::OperatorRequest;
 use placement::{End, Operator, Operators};
 use serde::Deserialize;
 use serde_json::Value;

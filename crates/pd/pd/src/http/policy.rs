@@ -1,13 +1,13 @@
 //! Routes for the access policy. Each returns it, with the servers that have not confirmed it.
 
-use access::internal::{Grant, Keyspace, Mode, Policy, PolicyError, Prefix, Role};
+use access::{Grant, Keyspace, Mode, Policy, PolicyError, Prefix, Role};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
-use cluster_control::internal::access_policy::AccessReport;
+use cluster_control::access_policy::AccessReport;
 use cluster_control::settings::settings_of;
 use pd_core::state::PdState;
-use security::internal::Caller;
+use security::Caller;
 use serde::{Deserialize, Serialize};
 
 use super::{Body, Http, HttpResult, Json, bad_request, http_error};

@@ -2,8 +2,9 @@
 
 use axum::extract::{Path, State};
 use pd_core::state::PdState;
-use pd_scheduler::internal::format::or_empty;
-use pd_scheduler::internal::region_labels::{self, Rule};
+use pd_scheduler::format::or_empty;
+use pd_scheduler::region_labels;
+use pd_scheduler::region_labels::Rule;
 use serde::Deserialize;
 
 use super::{Body, Http, HttpResult, Json};

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use kvproto::metapb::{PeerRole, Store, StoreState};
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
-use pd_scheduler::internal::{RuleStatus, placement_settings};
+use pd_scheduler::{RuleStatus, placement_settings};
 use serde_json::Value;
 
 use super::regions::{Arguments, list, region_json, size_mib};

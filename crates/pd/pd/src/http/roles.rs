@@ -1,10 +1,10 @@
 //! The role that an HTTP request needs. The port checks it before any router sees the request, so a
 //! path that no table lists is for admins only.
 
-use access::internal::{HttpRule, Need};
+use access::{HttpRule, Need};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use security::internal::Caller;
+use security::Caller;
 
 use super::{ROUTES, http_error};
 

@@ -1,6 +1,6 @@
 //! The list of all HTTP routes, from which the router and the documentation are generated.
 
-use access::internal::{HttpRule, Need, Role};
+use access::{HttpRule, Need, Role};
 use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::{

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query, State};
 use pd_core::state::PdState;
 use pd_core::stores::find_store;
-use pd_scheduler::internal::evictions::NAME as EVICT_LEADER;
-use pd_scheduler::internal::schedulers::{GRANT_LEADER, Schedulers};
-use pd_scheduler::internal::{Error, Result};
+use pd_scheduler::evictions::NAME as EVICT_LEADER;
+use pd_scheduler::schedulers::{GRANT_LEADER, Schedulers};
+use pd_scheduler::{Error, Result};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 use pd_etcd::EtcdState;
-use pd_scheduler::internal::{self as scheduler, documents};
+use pd_scheduler::documents;
 use serde_json::{Map, Value, json};
 
 use super::{Body, Http, HttpResult, Json, bad_request};
@@ -28,7 +28,7 @@ fn key(cluster_id: u64) -> Vec<u8> {
     format!("/pd/{cluster_id}/service_middleware").into_bytes()
 }
 
-fn read(etcd: &EtcdState, cluster_id: u64) -> scheduler::Result<Stored> {
+fn read(etcd: &EtcdState, cluster_id: u64) -> pd_scheduler::Result<Stored> {
     Ok(documents::read(etcd, &key(cluster_id))?.unwrap_or_default())
 }
 

@@ -7,8 +7,7 @@ use axum::http::StatusCode;
 use kvproto::metapb::Store;
 use pd_core::state::PdState;
 use pd_core::stores::{find_store, is_removed};
-use pd_scheduler::internal as scheduler;
-use pd_scheduler::internal::store_settings::{Limit, StoreSettings, Weight};
+use pd_scheduler::store_settings::{Limit, StoreSettings, Weight};
 use serde::Deserialize;
 use serde_json::{Map, Number, Value, json};
 
@@ -17,7 +16,7 @@ use crate::Error;
 
 async fn change(
     http: &Http,
-    edit: impl FnOnce(&PdState, &mut StoreSettings) -> scheduler::Result<()> + Send + 'static,
+    edit: impl FnOnce(&PdState, &mut StoreSettings) -> pd_scheduler::Result<()> + Send + 'static,
 ) -> HttpResult<()> {
     let plan = move |state: &PdState, cluster_id| {
         StoreSettings::plan_edit(state, cluster_id, |settings| edit(state, settings))

@@ -12,13 +12,12 @@ use pd_core::state::PdState;
 use pd_core::stores::{
     Condition, StoreInfo, Stores, find_store, is_purged, is_removed, plan_store_up,
 };
-use pd_scheduler::internal::placement_settings;
-use pd_scheduler::internal::store_settings::{StoreSettings, Weight};
+use pd_scheduler::placement_settings;
+use pd_scheduler::store_settings::{StoreSettings, Weight};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::format;
-use super::{Body, Http, HttpResult, Json, bad_request, http_error, number};
+use super::{Body, Http, HttpResult, Json, bad_request, format, http_error, number};
 use crate::Error;
 
 /// Bytes of a label's key, and of its value.

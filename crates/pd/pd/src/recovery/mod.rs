@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::internal::gap_records::Gap;
+use cluster_control::gap_records::Gap;
 use cluster_control::store_warnings::StoreWarnings;
 use cluster_control::{Error as CallError, Step, StoreControl};
 use futures::future::{Either, join_all, select};
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::{is_gone, is_removed};
-use pd_scheduler::internal::format;
+use pd_scheduler::format;
 use runtime::{ShutdownTrigger, shutdown_pair};
 use serde::Serialize;
 

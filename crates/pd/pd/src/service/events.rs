@@ -36,7 +36,7 @@ impl Follower {
     }
 
     /// Waits for events, and the revision of the store by then. Fails with
-    /// [`EtcdError::Compacted`](crate::etcd::EtcdError::Compacted) when history is gone.
+    /// [`EtcdError::Compacted`](pd_etcd::EtcdError::Compacted) when history is gone.
     pub(super) async fn next(&mut self, shared: &Shared) -> Result<(EventBatch, i64)> {
         loop {
             let (interest, next) = (&self.interest, self.next);

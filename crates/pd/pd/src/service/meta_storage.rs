@@ -1,8 +1,8 @@
 //! `meta_storagepb.MetaStorage`: the API through which stores keep resource groups and backup tasks
 //! in the etcd store. It requires neither bootstrap nor a header: Go clients send none.
 
-use cluster_control::internal::gap_records::{self, Gap};
-use cluster_control::internal::tso_pauses;
+use cluster_control::gap_records::Gap;
+use cluster_control::{gap_records, tso_pauses};
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, RpcStatus, ServerStreamingSink, UnarySink, WriteFlags};
 use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest as EtcdPut, RangeRequest};

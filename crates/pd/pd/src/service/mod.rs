@@ -28,9 +28,9 @@ use cluster_control::{GrpcControl, StoreControl};
 use kvproto::pdpb;
 use pd_core::{Cluster, Oracle};
 use pd_gc::{GcReports, SharedSchedule};
-use pd_scheduler::internal::Scheduler;
+use pd_scheduler::Scheduler;
 use runtime::{Runtime, Shutdown};
-use security::internal::Gate;
+use security::Gate;
 
 use crate::access_control::Distribution;
 use crate::health::Monitor;

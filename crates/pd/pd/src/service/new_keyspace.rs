@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
-use cluster_control::internal::{
-    CREATE_KEYSPACE, KeyspaceCreation, KeyspaceDefinition, keyspaces_with_data,
+use cluster_control::{
+    CREATE_KEYSPACE, Error as CallError, KeyspaceCreation, KeyspaceDefinition, keyspaces_with_data,
+    rpc,
 };
-use cluster_control::{Error as CallError, rpc};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use kvproto::keyspacepb::KeyspaceMeta;

@@ -1,7 +1,7 @@
 //! The RPCs of `pdpb.PD`. All others return `UNIMPLEMENTED`.
 
-use access::internal::Mode;
-use cluster_control::internal::access_policy::CHECKS_ROLES;
+use access::Mode;
+use cluster_control::access_policy::CHECKS_ROLES;
 use cluster_control::settings::settings_of;
 use cluster_control::store_warnings::StoreWarnings;
 use grpcio::{
@@ -42,7 +42,7 @@ use kvproto::pdpb::{
 use kvproto::replication_modepb::ReplicationStatus;
 use pd_core::state::PdState;
 use pd_core::stores::{is_purged, is_removed};
-use pd_scheduler::internal::{Contact, placement_settings};
+use pd_scheduler::{Contact, placement_settings};
 use protobuf::Message as _;
 
 use super::reply::deliver;

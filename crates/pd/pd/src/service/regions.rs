@@ -13,7 +13,7 @@ use kvproto::pdpb::{
 };
 use pd_core::regions::{Coverage, RegionInfo};
 use pd_core::state::PdState;
-use pd_scheduler::internal::placement_settings;
+use pd_scheduler::placement_settings;
 use placement::End;
 
 use super::Service;

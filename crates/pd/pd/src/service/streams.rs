@@ -17,7 +17,7 @@ use kvproto::pdpb::{
 use pd_core::state::knows_already;
 use pd_core::stores::is_removed;
 use pd_core::tso::Timestamp;
-use pd_scheduler::internal::HeartbeatStream;
+use pd_scheduler::HeartbeatStream;
 use protobuf::Message as _;
 
 use super::Service;

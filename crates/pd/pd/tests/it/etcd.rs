@@ -11,7 +11,7 @@ use kvproto::etcdserverpb::{
 };
 use kvproto::mvccpb::Event_EventType;
 use kvproto::pdpb;
-use pd::etcd::EtcdLimits;
+use pd_etcd::EtcdLimits;
 
 use crate::world::World;
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
-use cluster_control::internal::KEYSPACES_WITH_DATA;
-use cluster_control::rpc;
+use cluster_control::{KEYSPACES_WITH_DATA, rpc};
 use futures::future::{FutureExt as _, ready};
 use grpcio::{ServerBuilder, ServerCredentials};
 use serde_json::{Value, json};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pd::change::Change;
-use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
-use pd::regions::RegionInfo;
 use pd::{Error, PdConfig, PdInstance};
+use pd_core::change::Change;
+use pd_core::regions::RegionInfo;
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use runtime::Stepper;
 
 use crate::world::{World, region};

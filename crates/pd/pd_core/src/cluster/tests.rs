@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use engine_mem::MemEngine;
 use futures::future::join_all;
 use kvproto::metapb::Region;
-use pd_meta::meta_store::EngineMetaStore;
+use pd_etcd::meta_store::EngineMetaStore;
 use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
 use super::*;

@@ -2,7 +2,7 @@
 //! running transactions, and the copy of the safe point that clients read through etcd.
 
 use kvproto::etcdserverpb::{PutRequest, RangeRequest};
-use pd_meta::{Error, Result};
+use pd_etcd::{Error, Result};
 
 use super::PdState;
 use crate::change::Change;

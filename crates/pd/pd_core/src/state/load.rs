@@ -3,9 +3,9 @@
 //! Region heartbeats may arrive meanwhile. A loaded region is therefore checked against the known
 //! ones by its epoch, as a heartbeat is.
 
-use pd_meta::meta_store::MetaStore;
-use pd_meta::{Error, Result};
-use txn_types::internal::successor;
+use pd_etcd::meta_store::MetaStore;
+use pd_etcd::{Error, Result};
+use txn_types::successor;
 
 use super::PdState;
 use crate::change::{AFTER_REGIONS, Change, REGION};

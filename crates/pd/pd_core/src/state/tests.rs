@@ -2,7 +2,7 @@
 
 use engine_mem::MemEngine;
 use kvproto::metapb::Peer;
-use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use test_case::test_case;
 
 use super::*;

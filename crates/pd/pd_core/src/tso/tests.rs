@@ -1,7 +1,7 @@
 //! Tests of the TSO: tables, and histories with clock jumps, crashes and lost writes.
 
 use engine_mem::MemEngine;
-use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _, number_value, parse_number};
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _, number_value, parse_number};
 use proptest::prelude::*;
 
 use super::*;

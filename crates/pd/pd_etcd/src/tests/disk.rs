@@ -1,7 +1,7 @@
 //! An etcd state with its meta store, driven as the writer task drives it.
 
+use crate::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use engine_mem::MemEngine;
-use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 
 use crate::{EtcdChange, EtcdLimits, EtcdState};
 

@@ -5,7 +5,7 @@ use kvproto::metapb::{Peer, Region, Store};
 use pd_core::Reset;
 use pd_core::gc::{Barrier, FOREVER, Place};
 use pd_etcd::EtcdLimits;
-use pd_meta::meta_store::{EngineMetaStore, MetaStore};
+use pd_etcd::meta_store::{EngineMetaStore, MetaStore};
 use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
 use super::*;
@@ -37,7 +37,7 @@ impl World {
         let runtime = stepper.runtime();
         let store: Arc<dyn MetaStore> = Arc::new(EngineMetaStore::new(engine.clone()));
         let (stop, stopped) = shutdown_pair();
-        let fatal: pd_meta::FatalHandler = Arc::new(|reason| panic!("{reason}"));
+        let fatal: pd_etcd::FatalHandler = Arc::new(|reason| panic!("{reason}"));
         let (cluster, _) = Cluster::start(
             Arc::clone(&store),
             EtcdLimits::default(),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::{CallError, PlacementDriver, Request, Response, Transport, call_unary};
+use client::{CallError, PlacementDriver, Request, Response, Transport, call_unary};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use grpcio::{Channel, Environment};
@@ -15,8 +15,7 @@ use pd_client::RegionWithLeader;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
 use pd_core::{Cluster, Oracle};
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use txn_types::TimeStamp;
 
 use super::Stores;

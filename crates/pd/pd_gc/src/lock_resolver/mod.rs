@@ -22,7 +22,7 @@ mod run;
 
 use std::sync::Arc;
 
-use client::internal::{LockCollector, PlacementDriver, Transport};
+use client::{LockCollector, PlacementDriver, Transport};
 use grpcio::Environment;
 use pd_core::{Cluster, Oracle};
 use runtime::Runtime;
@@ -42,7 +42,6 @@ pub(crate) trait Stores: PlacementDriver + Transport {
 }
 
 /// Resolves all locks up to a timestamp, in every region.
-#[doc(hidden)]
 pub struct LockResolver {
     stores: Arc<dyn Stores>,
     runtime: Runtime,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use client::internal::{Collected, LockCollector, LockOutcome};
+use client::{Collected, LockCollector, LockOutcome};
 use logger::Redacted;
 
 use crate::metrics::GC_RESOLVED_LOCKS;

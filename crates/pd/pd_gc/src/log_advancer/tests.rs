@@ -3,7 +3,7 @@
 use engine_mem::MemEngine;
 use kvproto::etcdserverpb::DeleteRangeRequest;
 use pd_etcd::EtcdLimits;
-use pd_meta::meta_store::{EngineMetaStore, MetaStore};
+use pd_etcd::meta_store::{EngineMetaStore, MetaStore};
 use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
 use super::*;
@@ -31,7 +31,7 @@ impl World {
         let stepper = Stepper::new(1);
         let runtime = stepper.runtime();
         let store: Arc<dyn MetaStore> = Arc::new(EngineMetaStore::new(MemEngine::new()));
-        let on_fatal: pd_meta::FatalHandler = Arc::new(|reason| panic!("{reason}"));
+        let on_fatal: pd_etcd::FatalHandler = Arc::new(|reason| panic!("{reason}"));
         let (stop, stopped) = shutdown_pair();
 
         let (cluster, _) = Cluster::start(

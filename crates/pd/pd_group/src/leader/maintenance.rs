@@ -11,9 +11,10 @@ use cluster_control::settings::{MAX_MEMBERS, settings_of};
 use engine_traits::KvEngine;
 use kvproto::metapb::{Store, StoreState};
 use kvproto::pdpb::Member as Record;
-use pd::meta_store::MetaBatch;
-use pd::stores::Condition;
-use pd::{MemberHealth, PdInstance, Result};
+use pd::{PdInstance, Result};
+use pd_core::stores::Condition;
+use pd_etcd::meta_store::MetaBatch;
+use pd_health::MemberHealth;
 
 use super::Leader;
 use crate::channels::address;
@@ -201,7 +202,7 @@ impl<E: KvEngine> Leader<E> {
     /// Tells the servers of silent stores where PD is: all addresses that they know may be stale.
     fn greet_silent_servers(&self, stores: &[Store], unix_nanos: i64) {
         let silent = stores.iter().filter(|it| {
-            !pd::stores::is_gone(it) && Condition::of(it, unix_nanos) != Condition::Up
+            !pd_core::stores::is_gone(it) && Condition::of(it, unix_nanos) != Condition::Up
         });
         for url in silent
             .filter_map(StoreProfile::of)

@@ -12,8 +12,9 @@ use futures::future::{BoxFuture, Either, FutureExt as _, select};
 use futures::lock::Mutex;
 use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::pdpb::{GetMembersResponse, Member as Record};
-use pd::meta_store::MetaBatch;
-use pd::{Error, Group, MemberHealth, PdInstance, Result};
+use pd::{Error, Group, PdInstance, Result};
+use pd_etcd::meta_store::MetaBatch;
+use pd_health::MemberHealth;
 use runtime::Timer;
 
 pub(crate) use self::maintenance::has_room;

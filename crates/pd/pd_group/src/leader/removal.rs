@@ -76,8 +76,7 @@ mod tests {
         Cluster, MemberListResponse, MemberRemoveResponse, create_cluster,
     };
     use parking_lot::Mutex;
-    use security::Security;
-    use security::internal::Recipient;
+    use security::{Recipient, Security};
     use test_case::test_case;
 
     use super::*;

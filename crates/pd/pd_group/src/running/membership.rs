@@ -4,19 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use data_files::internal::{DirAccess, create_dir_durably};
+use data_files::{DirAccess, create_dir_durably};
 use engine_traits::KvEngine;
 use futures::future::{Either, FutureExt as _, pending, select};
 use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
 use pd::{Backend, Error, Frontend, PdInstance, Result};
-use raft_log_engine::TimedLog;
-use raft_log_engine::internal::open_log;
-use raft_transport::internal::set_data_files;
+use raft_log_engine::{TimedLog, open_log};
 use raft_transport::{
     ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
+    set_data_files,
 };
 use raftkv::Inbox;
-use raftstore::internal::old_copy;
+use raftstore::old_copy;
 use runtime::{Shutdown, shutdown_pair};
 
 use super::waiting::Search;

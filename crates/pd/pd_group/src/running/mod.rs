@@ -19,15 +19,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_control::Floors;
-use data_files::internal::Obsolete;
+use data_files::Obsolete;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::future::{Either, FutureExt as _, select};
 use grpcio::Environment;
 use kvproto::pdpb;
 use parking_lot::Mutex;
-use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use pd::{Backend, Error, PdConfig, PdInstance, Port, Result, member_info};
+use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use runtime::{Instant, Runtime, Shutdown};
 use tokio::sync::{Notify, watch};
 
@@ -449,12 +449,12 @@ impl<E: KvEngine> Running<E> {
         instance: &PdInstance,
         roster: &Arc<Roster<E>>,
     ) -> Result<()> {
-        let _held = pd::internal::hold_health_checks(instance).await;
+        let _held = pd::hold_health_checks(instance).await;
         let handlers = frontend.open(instance, roster.me()).await?;
 
         // Only a start can bring an old copy back, and a failover must not wait for any store.
         if !self.local.has_known_leader.load(Ordering::Relaxed) {
-            pd::internal::catch_up_with_stores(instance).await;
+            pd::catch_up_with_stores(instance).await;
             self.local.has_known_leader.store(true, Ordering::Relaxed);
         }
 

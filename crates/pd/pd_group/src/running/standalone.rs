@@ -9,8 +9,8 @@ use futures::future::{BoxFuture, Either, FutureExt as _, ready, select};
 use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::pdpb;
 use parking_lot::Mutex;
-use pd::meta_store::EngineMetaStore;
 use pd::{Error, Frontend, Group, PdInstance, Result};
+use pd_etcd::meta_store::EngineMetaStore;
 use tokio::sync::Notify;
 
 use super::{Exit, Running};

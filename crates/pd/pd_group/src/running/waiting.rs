@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::Error as CallError;
-use data_files::internal::Obsolete;
+use data_files::Obsolete;
 use engine_traits::KvEngine;
 use futures::StreamExt as _;
 use futures::future::{join, join_all, select};
@@ -23,9 +23,8 @@ use crate::directory::{self, Identity, file_error};
 use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
-use crate::local_api;
-use crate::member_dir;
 use crate::roster::Roster;
+use crate::{local_api, member_dir};
 
 /// The interval at which a server that is not a member asks for the members and the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ mod samples;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use pd_meta::meta_store::MetaBatch;
+use pd_etcd::meta_store::MetaBatch;
 use runtime::Instant;
 use serde::Serialize;
 

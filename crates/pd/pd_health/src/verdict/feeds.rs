@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_control::internal::feeds::{FeedKind, FeedStatus};
+use cluster_control::feeds::{FeedKind, FeedStatus};
 use cluster_control::store_warnings::StoreWarnings;
 
 use super::Findings;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_control::RegionGroup;
 use cluster_control::settings::settings_of;
 use kvproto::metapb::StoreState;
-use pd_scheduler::internal::schedulers::SLOW_SCORE;
+use pd_scheduler::schedulers::SLOW_SCORE;
 use serde::Serialize;
 
 use crate::survey::{Reach, StoreHealth, Survey};

@@ -56,7 +56,7 @@ use self::streams::HeartbeatStreams;
 use crate::error::Result;
 
 /// Returns the stores whose servers embed a PD member.
-type MemberHosts = Box<dyn Fn() -> pd_meta::Result<BTreeSet<u64>> + Send + Sync>;
+type MemberHosts = Box<dyn Fn() -> pd_etcd::Result<BTreeSet<u64>> + Send + Sync>;
 
 /// The running operators and the heartbeat streams of the stores. Clones share them.
 #[derive(Clone)]
@@ -118,7 +118,7 @@ impl Scheduler {
     /// tombstone. Only the first call has an effect.
     pub fn set_member_hosts(
         &self,
-        hosts: impl Fn() -> pd_meta::Result<BTreeSet<u64>> + Send + Sync + 'static,
+        hosts: impl Fn() -> pd_etcd::Result<BTreeSet<u64>> + Send + Sync + 'static,
     ) {
         self.shared.member_hosts.get_or_init(|| Box::new(hosts));
     }

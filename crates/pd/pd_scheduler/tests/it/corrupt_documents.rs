@@ -4,16 +4,15 @@
 use kvproto_messages::metapb::Store;
 use pd_core::change::Change;
 use pd_core::state::PdState;
-use pd_scheduler::FileSettings;
-use pd_scheduler::internal::evictions::Evictions;
-use pd_scheduler::internal::schedulers::Schedulers;
-use pd_scheduler::internal::store_settings::StoreSettings;
-use pd_scheduler::internal::{
-    Error, Result, file_settings, placement_settings, region_labels, rules, settings,
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::schedulers::Schedulers;
+use pd_scheduler::store_settings::StoreSettings;
+use pd_scheduler::{
+    Error, FileSettings, Result, file_settings, placement_settings, region_labels, rules, settings,
 };
 use serde_json::json;
 use test_case::test_case;
-use test_support::log::logged;
+use test_tools::log::logged;
 
 use crate::world::{CLUSTER_ID, World, key, store};
 

@@ -1,8 +1,8 @@
 //! The schedulers that decide which stores may have leaders.
 
-use pd_scheduler::internal::Result;
-use pd_scheduler::internal::evictions::Evictions;
-use pd_scheduler::internal::schedulers::Schedulers;
+use pd_scheduler::Result;
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::schedulers::Schedulers;
 
 use crate::world::{CLUSTER_ID, STORE_IDS, World};
 

@@ -1,6 +1,6 @@
 //! The documents that released versions have stored keep their meaning.
 
-use pd_scheduler::internal::region_labels;
+use pd_scheduler::region_labels;
 use placement::Reason;
 
 use crate::world::{CLUSTER_ID, STORE_IDS, World, key};

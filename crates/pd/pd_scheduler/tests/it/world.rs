@@ -11,10 +11,8 @@ use pd_core::Cluster;
 use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_etcd::EtcdLimits;
-use pd_meta::meta_store::EngineMetaStore;
-use pd_scheduler::internal::{
-    Contact, HeartbeatStream, OperatorRequest, Result, Scheduler, documents, run,
-};
+use pd_etcd::meta_store::EngineMetaStore;
+use pd_scheduler::{Contact, HeartbeatStream, OperatorRequest, Result, Scheduler, documents, run};
 use runtime::{Runtime, ShutdownTrigger, Stepper, shutdown_pair};
 use serde_json::json;
 
@@ -109,7 +107,7 @@ impl World {
         world
     }
 
-    fn mutate(&self, plan: impl FnOnce(&PdState) -> pd_meta::Result<Vec<Change>> + Send + 'static) {
+    fn mutate(&self, plan: impl FnOnce(&PdState) -> pd_etcd::Result<Vec<Change>> + Send + 'static) {
         let applied = self.cluster.mutate(|state| Ok((plan(state)?, ())));
         self.stepper.block_on(applied).unwrap();
     }

@@ -7,18 +7,18 @@ mod scheduling;
 
 use std::collections::BTreeMap;
 
-use access::internal::{Mode, POLICY_KEY, Policy};
+use access::{Mode, POLICY_KEY, Policy};
 use kvproto_messages::etcdserverpb::RangeRequest;
 use kvproto_messages::keyspacepb::KeyspaceState;
 use kvproto_messages::metapb::Store;
+use pd_core::TSO_BOUND_KEY;
 use pd_core::change::Change;
 use pd_core::gc::{FOREVER, GC_WORKER, Moment, NULL_KEYSPACE, Place};
-use pd_core::internal::TSO_BOUND_KEY;
 use pd_core::keyspaces::has_own_gc;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
-use pd_meta::meta_store::parse_number;
-use pd_scheduler::internal::documents;
+use pd_etcd::meta_store::parse_number;
+use pd_scheduler::documents;
 use protobuf::Message;
 use serde::Serialize;
 
@@ -26,9 +26,9 @@ use crate::dump::Dump;
 use crate::error::{Result, malformed};
 use crate::findings::Findings;
 use crate::import::NANOS_PER_MS;
-use crate::internal::{Entries, Writes};
 use crate::layout::{self, SafePoint};
 use crate::pause::Pause;
+use crate::{Entries, Writes};
 
 /// Below these prefixes, the export deletes the keys that it does not write.
 const REPLACED_PREFIXES: [&str; 7] = [
@@ -114,7 +114,7 @@ fn dump_of(state: &PdState) -> Result<Dump> {
     all_keys.set_range_end(vec![0]);
 
     let etcd = state.etcd();
-    let response = etcd.range(&all_keys).map_err(pd_meta::Error::from)?;
+    let response = etcd.range(&all_keys).map_err(pd_etcd::Error::from)?;
     let cluster_id = state.cluster()?.get_id();
 
     Ok(Dump::new(cluster_id, etcd.revision(), response.kvs.into()))

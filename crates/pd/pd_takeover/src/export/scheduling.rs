@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use pd_core::internal::keyspace_bound;
+use pd_core::keyspaces::keyspace_bound;
 use pd_core::stores::is_removed;
-use pd_scheduler::internal::evictions::{self, Evictions};
-use pd_scheduler::internal::rules::{self, RuleSet};
-use pd_scheduler::internal::schedulers::Schedulers;
-use pd_scheduler::internal::store_settings::StoreSettings;
-use pd_scheduler::internal::{region_labels, settings};
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::rules::RuleSet;
+use pd_scheduler::schedulers::Schedulers;
+use pd_scheduler::store_settings::StoreSettings;
+use pd_scheduler::{evictions, region_labels, rules, settings};
 use serde_json::json;
 
 use super::Exporter;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pd_core::change::Change;
 use pd_core::gc::{Barrier, GC_WORKER, NATIVE_BR, NULL_KEYSPACE, Place, Points};
-use pd_core::internal::saved_safe_point_key;
 use pd_core::keyspaces::has_own_gc;
+use pd_core::state::saved_safe_point_key;
 
 use super::Importer;
 use crate::error::Result;

@@ -9,19 +9,17 @@ use kvproto_messages::keyspacepb::KeyspaceMeta;
 use kvproto_messages::metapb::Store;
 use pd_core::change::Change;
 use pd_core::gc::NULL_KEYSPACE;
-use pd_core::internal::TSO_BOUND_KEY;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
-use pd_core::{resource_groups, version};
-use pd_etcd::{EtcdChange, KeyWrite, Position};
-use pd_meta::meta_store::{self, MetaBatch, number_value};
+use pd_core::{TSO_BOUND_KEY, resource_groups, version};
+use pd_etcd::meta_store::{MetaBatch, number_value};
+use pd_etcd::{EtcdChange, KeyWrite, Position, meta_store};
 
 use crate::dump::Dump;
 use crate::error::Result;
 use crate::findings::Findings;
-use crate::internal::Entries;
-use crate::layout;
 use crate::pause::Pause;
+use crate::{Entries, layout};
 
 pub(crate) const NANOS_PER_MS: u64 = 1_000_000;
 

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pd_scheduler::internal::evictions::Evictions;
-use pd_scheduler::internal::placement_settings::has_effect;
-use pd_scheduler::internal::rules::{self, Bundle, RuleSet, RuleSpec};
-use pd_scheduler::internal::schedulers::Schedulers;
-use pd_scheduler::internal::settings::{self, Overrides};
-use pd_scheduler::internal::store_settings::StoreSettings;
-use pd_scheduler::internal::{documents, region_labels};
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::placement_settings::has_effect;
+use pd_scheduler::rules::{Bundle, RuleSet, RuleSpec};
+use pd_scheduler::schedulers::Schedulers;
+use pd_scheduler::settings::Overrides;
+use pd_scheduler::store_settings::StoreSettings;
+use pd_scheduler::{documents, region_labels, rules, settings};
 use serde_json::{Map, Value};
 
 use super::Importer;

@@ -1,16 +1,16 @@
 //! What an export writes back after the cluster has changed under this project's PD.
 
-use access::internal::POLICY_KEY;
+use access::POLICY_KEY;
 use kvproto_messages::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use pd_core::TSO_BOUND_KEY;
 use pd_core::change::Change;
 use pd_core::gc::{Barrier, NULL_KEYSPACE, Place, Points};
-use pd_core::internal::TSO_BOUND_KEY;
 use pd_core::state::PdState;
-use pd_meta::meta_store::{MetaBatch, number_value};
-use pd_scheduler::internal::evictions::Evictions;
-use pd_scheduler::internal::rules::{self, RuleSet};
-use pd_scheduler::internal::settings;
-use pd_takeover::internal::{Entries, Export, Pause, apply_batch, export};
+use pd_etcd::meta_store::{MetaBatch, number_value};
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::rules::RuleSet;
+use pd_scheduler::{rules, settings};
+use pd_takeover::{Entries, Export, Pause, apply_batch, export};
 use serde_json::json;
 use test_case::test_case;
 

@@ -5,15 +5,14 @@ use kvproto_messages::keyspacepb::KeyspaceMeta;
 use kvproto_messages::metapb::StoreState;
 use pd_core::change::Change;
 use pd_core::gc::{FOREVER, Moment, NULL_KEYSPACE, Place, Points};
-use pd_core::internal::TSO_BOUND_KEY;
-use pd_core::resource_groups;
-use pd_meta::meta_store::parse_number;
-use pd_scheduler::internal::evictions::{self, Evictions};
-use pd_scheduler::internal::rules::RuleSet;
-use pd_scheduler::internal::schedulers::Schedulers;
-use pd_scheduler::internal::store_settings::StoreSettings;
-use pd_scheduler::internal::{placement_settings, region_labels};
-use pd_takeover::internal::{Pause, import};
+use pd_core::{TSO_BOUND_KEY, resource_groups};
+use pd_etcd::meta_store::parse_number;
+use pd_scheduler::evictions::Evictions;
+use pd_scheduler::rules::RuleSet;
+use pd_scheduler::schedulers::Schedulers;
+use pd_scheduler::store_settings::StoreSettings;
+use pd_scheduler::{evictions, placement_settings, region_labels};
+use pd_takeover::{Pause, import};
 use protobuf::Message as _;
 use serde_json::{Value, json};
 use test_case::test_case;
@@ -80,7 +79,7 @@ fn stores_keyspaces_and_resource_groups_are_kept() {
     assert!(state.stores().check_alive(1).is_ok());
     assert_eq!(
         state.stores().check_alive(2),
-        Err(pd_meta::Error::StoreTombstone(2))
+        Err(pd_etcd::Error::StoreTombstone(2))
     );
 
     let shop = state.keyspaces().by_name("shop").unwrap();

@@ -1,6 +1,6 @@
 //! Which changes between the responses of two PDs count as a difference.
 
-use pd_takeover::internal::{Error, Report};
+use pd_takeover::{Error, Report};
 use serde_json::{Value, json};
 use test_case::test_case;
 

@@ -9,7 +9,7 @@ use kvproto_messages::metapb::Store;
 use kvproto_messages::mvccpb::KeyValue;
 use pd_core::change::Change;
 use pd_core::state::PdState;
-use pd_takeover::internal::{Dump, Entries, Import, Pause, import};
+use pd_takeover::{Dump, Entries, Import, Pause, import};
 use protobuf::Message as _;
 use serde::Deserialize;
 use serde_json::Value;

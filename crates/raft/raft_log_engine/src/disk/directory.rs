@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::{Content, DataFiles, DirAccess, Obsolete, create_dir_durably};
+use data_files::{Content, DataFiles, DirAccess, Obsolete, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;

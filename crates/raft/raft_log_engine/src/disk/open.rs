@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use parking_lot::{Mutex, RwLock};
 use raft_engine::{Engine, ReadableSize, RecoveryMode};
 

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use data_files::internal::{DataFiles, File};
+use data_files::{DataFiles, File};
 
 const HEAD_BYTES: u64 = 16;
 const CHECKSUM_BYTES: usize = 4;

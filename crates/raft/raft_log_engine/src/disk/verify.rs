@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use raft_engine::Engine;
 
 use super::caught;

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::any;
 use proptest::test_runner::{Config as Cases, TestRunner};
-use raft_log_engine::internal::verify_log;
-use raft_log_engine::{Config, DiskLog, Error, LogChange, RaftLog};
+use raft_log_engine::{Config, DiskLog, Error, LogChange, RaftLog, verify_log};
 
 use crate::fixture::{Homes, entries, files, record_ends, small, write};
 

@@ -5,11 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use data_files::internal::{Content, DataFiles, Encryptor, File, HEADER_BYTES, Loan, NewHeader};
-use encryption::internal::{Encryption, Layout};
-use encryption::{MasterKeyConfig, Method};
-use raft_log_engine::internal::verify_log;
-use raft_log_engine::{Config, DiskLog, Error, RaftLog};
+use data_files::{Content, DataFiles, Encryptor, File, HEADER_BYTES, Loan, NewHeader};
+use encryption::{Encryption, Layout, MasterKeyConfig, Method};
+use raft_log_engine::{Config, DiskLog, Error, RaftLog, verify_log};
 use runtime::Clock;
 
 use crate::fixture::{Homes, entries, files, small, write};

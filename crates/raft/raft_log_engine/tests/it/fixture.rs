@@ -11,8 +11,9 @@ use kvproto_core::eraftpb::Entry;
 use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
 use parking_lot::Mutex;
-use raft_log_engine::internal::verify_log;
-use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, Result};
+use raft_log_engine::{
+    Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, Result, verify_log,
+};
 use tempfile::TempDir;
 
 /// Returns a configuration with small files, so that a few batches cause rotations and purges.

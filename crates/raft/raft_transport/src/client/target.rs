@@ -12,7 +12,7 @@ use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use runtime::{Instant, Runtime};
-use security::internal::{Dial, Recipient, becomes_ready};
+use security::{Dial, Recipient, becomes_ready};
 
 use super::outbox::Outbox;
 use super::stream::{Stream, StreamError};

@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::future::select;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant, Runtime};
-use security::internal::LinkStream;
+use security::LinkStream;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::Notify;
 

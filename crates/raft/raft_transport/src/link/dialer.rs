@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use grpcio::{Channel, Client, RpcStatusCode};
 use parking_lot::Mutex;
 use runtime::Instant;
-use security::internal::connect_link;
+use security::connect_link;
 
 use super::connection::{Link, LinkReader};
 use super::fallback::Fallback;

@@ -10,7 +10,7 @@ use std::io;
 use std::time::Duration;
 
 use grpcio::{Method, MethodType};
-use security::internal::{LINK_PREFACE, LinkStream};
+use security::{LINK_PREFACE, LinkStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::BYTES;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use futures::FutureExt as _;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, Service, ServiceBuilder, UnarySink};
 use runtime::{Runtime, Shutdown};
-use security::internal::{Caller, IncomingLink};
+use security::{Caller, IncomingLink};
 use tokio::sync::Semaphore;
 
 use super::connection::{ACK_INTERVAL, LinkReader, ReadError};

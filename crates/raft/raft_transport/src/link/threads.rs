@@ -2,7 +2,7 @@
 
 use std::io;
 
-use http_port::internal::EventLoop;
+use http_port::EventLoop;
 use parking_lot::Mutex;
 use runtime::{Runtime, Shutdown};
 use tokio::runtime::Handle;

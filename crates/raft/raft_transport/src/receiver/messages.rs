@@ -16,9 +16,8 @@ use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus};
 use kvproto::raft_serverpb::{Done, RaftMessage};
 use kvproto::tikvpb::BatchRaftMessage;
 use protobuf::Message as _;
-use runtime::ByteQueue;
-use runtime::internal::with_deferred_wakeups;
-use security::internal::Caller;
+use runtime::{ByteQueue, with_deferred_wakeups};
+use security::Caller;
 
 use super::recipient::RecipientCheck;
 use super::unless_revoked;

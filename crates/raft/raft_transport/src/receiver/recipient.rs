@@ -99,7 +99,7 @@ fn id_in(headers: &Metadata, header: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use test_support::log::logged;
+    use test_tools::log::logged;
 
     use super::*;
 

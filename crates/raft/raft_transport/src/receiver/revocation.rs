@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures::future::select;
-use security::internal::Caller;
+use security::Caller;
 
 /// Runs `serving` until `caller` loses a right. Dropping it then cancels its call.
 pub(crate) async fn unless_revoked(caller: Option<Caller>, serving: impl Future<Output = ()>) {

@@ -10,21 +10,18 @@ use futures::channel::oneshot;
 use futures::executor::block_on;
 use futures::future::{BoxFuture, join_all, ready};
 use grpcio::{CallOption, Client, MethodType};
-use http_port::internal::{Accepted, EventLoop, accept_all};
+use http_port::{Accepted, EventLoop, accept_all};
 use kvproto::raft_serverpb::RaftMessage;
 use liveness::{Heartbeat, Liveness, Settings};
 use parking_lot::Mutex;
-use raft_transport::internal::{
-    Frame, LinkListener, ListenerOptions, client_with_links, fallbacks, send_all,
-};
 use raft_transport::{
-    Addresses, InboxFull, NoAddress, RaftClient, RaftInbox, RaftReports, SnapshotEnd,
-    liveness_service,
+    Addresses, Frame, InboxFull, LinkListener, ListenerOptions, NoAddress, RaftClient, RaftInbox,
+    RaftReports, SnapshotEnd, client_with_links, fallbacks, liveness_service, send_all,
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
-use security::internal::IncomingLink;
+use security::IncomingLink;
 use test_support::bytes_rpc;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::{CLUSTER, Fixture, IDENTITY, STORE};
 use crate::loopback::links_to;

@@ -18,7 +18,7 @@ use raft_transport::{
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Security;
-use test_support::tier::time_limit;
+use test_tools::tier::time_limit;
 
 use crate::fixture::{CLUSTER, Fixture, STORE};
 use crate::snapshot;

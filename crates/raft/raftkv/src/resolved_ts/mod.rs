@@ -220,7 +220,6 @@ impl<E: KvEngine> RaftEngine<E> {
 
     /// Like [`advance_resolved_ts`](Self::advance_resolved_ts). `broadcasts` maps the `start_ts` of
     /// a pipelined transaction to the `min_commit_ts` that its client has broadcast.
-    #[doc(hidden)]
     pub fn advance_resolved_ts_with(&self, now: TimeStamp, broadcasts: locks::Broadcasts<'_>) {
         let inner = &*self.inner;
         let Some(resolver) = &inner.resolver else {

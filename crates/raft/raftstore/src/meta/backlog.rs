@@ -76,7 +76,6 @@ impl Drop for BacklogCharge {
 
 impl StoreMeta {
     /// Sets the memory for the unapplied entries of all followers, in bytes.
-    #[doc(hidden)]
     pub fn set_backlog_budget(&self, bytes: u64) {
         self.backlog.budget.store(bytes, Ordering::Relaxed);
     }

@@ -1,7 +1,6 @@
 //! The corrupt SSTs of a store, and the replicas that they affect.
 
-use engine_traits::Cf;
-use engine_traits::internal::CorruptFile;
+use engine_traits::{Cf, CorruptFile};
 use txn_types::KeyRange;
 
 use super::StoreMeta;
@@ -60,7 +59,6 @@ impl StoreMeta {
 
     /// Returns the number of replicas that are quarantined or overlap a corrupt SST. It is at least
     /// 1 until the last such SST is deleted, so that health checks keep naming the store.
-    #[doc(hidden)]
     pub fn corrupt_replica_count(&self) -> usize {
         let files = self.corrupt_files();
         let mut regions = self.regions.lock().quarantined.clone();

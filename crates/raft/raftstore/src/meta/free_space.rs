@@ -50,7 +50,6 @@ pub struct SpaceMeasurement {
 impl StoreMeta {
     /// Must be called before the disk is read. An entry that is written in between then counts
     /// twice, whereas the other order would miss it.
-    #[doc(hidden)]
     pub fn begin_space_measurement(&self) -> SpaceMeasurement {
         let taken = self.free_space.taken.load(Ordering::Relaxed);
 
@@ -62,7 +61,6 @@ impl StoreMeta {
 
     /// Ends a measurement. Records the bytes that are free once its backlog is applied and the
     /// memtables are flushed, and how many of them are the reserve.
-    #[doc(hidden)]
     pub fn set_free_space(&self, measurement: SpaceMeasurement, bytes: u64, reserve: u64) {
         let limit = measurement.taken.saturating_add(bytes);
 
@@ -71,7 +69,6 @@ impl StoreMeta {
     }
 
     /// Returns the free bytes, including the reserve.
-    #[doc(hidden)]
     pub fn free_space(&self) -> u64 {
         let limit = self.free_space.limit.load(Ordering::Relaxed);
 
@@ -79,7 +76,6 @@ impl StoreMeta {
     }
 
     /// Returns the free bytes above the reserve.
-    #[doc(hidden)]
     pub fn disk_headroom(&self) -> u64 {
         self.free_space().saturating_sub(self.disk_reserve())
     }

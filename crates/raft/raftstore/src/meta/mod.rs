@@ -25,8 +25,8 @@ use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use data_files::internal::DataFiles;
-use engine_traits::internal::CorruptFile;
+use data_files::DataFiles;
+use engine_traits::CorruptFile;
 use fail::fail_point;
 use kv::space::{Deleted, DestroyQueue};
 use kvproto_messages::kvrpcpb::LockInfo;
@@ -233,7 +233,6 @@ impl StoreMeta {
 
     /// Makes all replicas pass the ranges that their entries delete to `queue`, which frees the
     /// space. Returns `false` if the store has a queue already.
-    #[doc(hidden)]
     pub fn set_destroy_queue(&self, queue: Arc<DestroyQueue>) -> bool {
         self.destroy_queue.set(queue).is_ok()
     }

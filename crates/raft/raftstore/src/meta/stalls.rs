@@ -43,7 +43,6 @@ impl StoreMeta {
     }
 
     /// Returns the checks that peers have requested since the last call.
-    #[doc(hidden)]
     pub fn take_stale_peer_checks(&self) -> Vec<StalePeerCheck> {
         let checks = std::mem::take(&mut self.regions.lock().stale_peer_checks);
         checks.into_values().collect()
@@ -54,7 +53,6 @@ impl StoreMeta {
     }
 
     /// Returns the regions of all shards that do not advance.
-    #[doc(hidden)]
     pub fn stall_report(&self) -> StallReport {
         let mut report = StallReport::default();
         for shard in &self.shards {

@@ -51,7 +51,7 @@ mod wire;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use kvproto_messages::metapb;
 use kvproto_messages::raft_serverpb::{RaftLocalState, RegionLocalState};

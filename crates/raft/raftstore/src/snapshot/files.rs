@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::{DataFiles, File, Obsolete};
+use data_files::{DataFiles, File, Obsolete};
 
 /// The size of one read, in bytes.
 const BLOCK: usize = 256 << 10;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
 use codec::bytes::encode_compact_bytes;
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::{Cf, EngineIterator, IterOptions, Iterable, KvEngine};
 use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;

@@ -14,9 +14,8 @@ mod restore;
 
 use std::path::Path;
 
-use data_files::internal::Obsolete;
-use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, WriteBatch};
+use data_files::Obsolete;
+use engine_traits::{Cf, EngineRange, WriteBatch};
 use fail::fail_point;
 use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;

@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use codec::bytes::decode_compact_bytes;
-use data_files::internal::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete};
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -81,7 +81,6 @@ impl Restore {
     }
 
     /// Returns the region whose data the restore deletes, unless the replica has none yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn replaced_region(&self) -> Option<&Region> {
         self.before.as_ref()

@@ -37,7 +37,7 @@ mod vote_delay;
 
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use raft_log_engine::RaftLog;
 use runtime::Instant;

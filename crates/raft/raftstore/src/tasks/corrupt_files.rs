@@ -3,8 +3,7 @@
 use std::slice;
 use std::sync::Arc;
 
-use engine_traits::internal::CorruptFile;
-use engine_traits::{Cf, KvEngine, Result, WriteBatch as _, WriteOptions};
+use engine_traits::{Cf, CorruptFile, KvEngine, Result, WriteBatch as _, WriteOptions};
 
 use super::JobResult;
 use crate::StoreMeta;

@@ -5,8 +5,7 @@ use kvproto_messages::eraftpb::ConfChangeType;
 use kvproto_messages::pdpb::StoreStats;
 use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::MemoryLog;
-use raftstore::internal::old_copy;
-use raftstore::{Config, RecoveryStep};
+use raftstore::{Config, RecoveryStep, old_copy};
 use test_case::test_case;
 
 use crate::cluster::requests::conf_change;

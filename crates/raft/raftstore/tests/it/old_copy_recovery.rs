@@ -2,8 +2,7 @@
 
 use engine_traits::KvEngine as _;
 use raft_log_engine::MemoryLog;
-use raftstore::internal::old_copy;
-use raftstore::{Config, RecoveryStep, ReplicaReport};
+use raftstore::{Config, RecoveryStep, ReplicaReport, old_copy};
 use test_case::test_case;
 
 use crate::cluster::Cluster;

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use encryption::internal::Encryption;
-use encryption::{Config, Method};
+use encryption::{Config, Encryption, Method};
 
 use crate::setup::{Home, SECRET};
 

@@ -4,9 +4,8 @@ use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt as _, symlink};
 
-use data_files::internal::HEADER_BYTES;
-use encryption::internal::{Error, Usage};
-use encryption::{Config, Method};
+use data_files::HEADER_BYTES;
+use encryption::{Config, Error, Method, Usage};
 use proptest::prelude::*;
 use test_case::test_case;
 

@@ -4,8 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use encryption::internal::{Encryption, Error};
-use encryption::{Config, Method};
+use encryption::{Config, Encryption, Error, Method};
 
 use crate::setup::{Home, SECRET};
 

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use encryption::internal::{Encryption, Layout, Result};
-use encryption::{Config, MasterKeyConfig, Method};
+use encryption::{Config, Encryption, Layout, MasterKeyConfig, Method, Result};
 use runtime::Clock;
 use tempfile::TempDir;
 

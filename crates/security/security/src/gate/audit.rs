@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use access::internal::Denial;
+use access::Denial;
 use logger::RedactedKey;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};

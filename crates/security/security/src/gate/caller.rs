@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use access::internal::{Decision, Denial, Mode, Need, Rights, Roles};
+use access::{Decision, Denial, Mode, Need, Rights, Roles};
 use grpcio::{CallOption, MetadataBuilder, RpcStatus, RpcStatusCode};
 
 use super::State;

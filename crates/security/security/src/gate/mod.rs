@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use access::internal::{Mode, Need, Policy, Rights, Rule, rpc_rule};
+use access::{Mode, Need, Policy, Rights, Rule, rpc_rule};
 use grpcio::{CheckResult, RpcContext, ServerBuilder, ServerChecker};
 use parking_lot::{Mutex, RwLock};
 use runtime::Clock;

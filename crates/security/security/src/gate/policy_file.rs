@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use access::internal::Policy;
+use access::Policy;
 
 const NAME: &str = "access-policy.json";
 /// The next policy is written here, and then renamed.

@@ -4,7 +4,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use access::internal::Need;
+use access::Need;
 use futures::FutureExt as _;
 use serde_json::json;
 

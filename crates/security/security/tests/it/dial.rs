@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use grpcio::{Environment, RpcStatusCode};
-use security::Security;
-use security::internal::{Dial, Recipient};
+use security::{Dial, Recipient, Security};
 use test_case::test_case;
 
 use crate::authority::{Authority, Dir};

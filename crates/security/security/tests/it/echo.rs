@@ -10,8 +10,7 @@ use grpcio::{
     Environment, GrpcSlice, Marshaller, MessageReader, Method, MethodType, Server, ServerBuilder,
     ServiceBuilder, WriteFlags,
 };
-use security::Security;
-use security::internal::Recipient;
+use security::{Recipient, Security};
 use test_tools::tier::time_limit;
 
 /// The ids of every echo server.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::datum::{self, Integers};
 use sql_types::{Context, Error, Result, Value};
 use tipb::{AnalyzeColumnsReq, AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, RowSampleCollector};

@@ -6,7 +6,7 @@ mod sketches;
 
 use columns::ColumnStatistics;
 use index::IndexStatistics;
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::{Context, Error, Result};
 use tipb::{AnalyzeReq, AnalyzeType};
 

@@ -8,7 +8,7 @@ mod summaries;
 
 use index_lookup::IndexLookup;
 use response::Response;
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::time::Zone;
 use sql_types::{Context, Error, Result};
 use summaries::Summaries;

@@ -1,6 +1,6 @@
 //! Encodes the rows, the warnings and the error of a DAG request.
 
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::datum::{self, Integers};
 use sql_types::{Column, Context, Error, FieldType, Result, chunk};
 use tipb::{

@@ -4,9 +4,8 @@ pub(crate) mod turns;
 
 use protobuf::Message;
 use runtime::{Clock, Rng};
-use sql_expr::internal::EvalContext;
-use sql_types::internal::{Meter, Pace};
-use sql_types::{Context, Error, Result};
+use sql_expr::EvalContext;
+use sql_types::{Context, Error, Meter, Pace, Result};
 use tipb::Bytes;
 use turns::{TurnEnd, Turns};
 
@@ -95,7 +94,7 @@ pub struct Job {
 
 /// Decodes a plan, or a part of one, within the memory that its statement has left.
 pub(crate) fn parse<M: Message>(statement: &Context, plan: &Bytes) -> Result<M> {
-    tipb::internal::parse_within(plan, statement.bytes_left).map_err(Error::Plan)
+    tipb::parse_within(plan, statement.bytes_left).map_err(Error::Plan)
 }
 
 fn build_task(

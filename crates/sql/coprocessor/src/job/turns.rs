@@ -15,8 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use sql_expr::BATCH_ROWS_MAX;
-use sql_types::Result;
-use sql_types::internal::{Interruption, Pace, TIME_SLICE, memory_limit_exceeded};
+use sql_types::{Interruption, Pace, Result, TIME_SLICE, memory_limit_exceeded};
 
 use super::{Job, Progress};
 use crate::task::{StageInput, Task};

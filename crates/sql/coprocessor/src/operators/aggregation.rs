@@ -5,8 +5,7 @@
 //! the groups appear. Without input there is no row, even without GROUP BY.
 
 use hashbrown::HashMap;
-use sql_expr::internal::{EvalContext, eval};
-use sql_expr::{BATCH_ROWS_MAX, Expr, all_rows};
+use sql_expr::{BATCH_ROWS_MAX, EvalContext, Expr, all_rows, eval};
 use sql_types::{Column, Context, FieldType, Result};
 use tipb::{ExecType, Executor};
 

@@ -1,9 +1,7 @@
 //! The expressions by which an operator sorts or groups, and their values as one key of bytes.
 
-use sql_expr::internal::{EvalContext, eval};
-use sql_expr::{Expr, Values, all_rows};
-use sql_types::internal::{sort_word, write_sort_key};
-use sql_types::{Collation, Context, FieldType, Result};
+use sql_expr::{EvalContext, Expr, Values, all_rows, eval};
+use sql_types::{Collation, Context, FieldType, Result, sort_word, write_sort_key};
 use tipb::ByItem;
 
 use super::build_all;

@@ -1,6 +1,6 @@
 //! The first rows of the input, or of each run of rows with equal `partition_by` values.
 
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::{Context, FieldType, Result};
 
 use super::Operator;

@@ -6,8 +6,7 @@ mod keys;
 mod limit;
 mod top_n;
 
-use sql_expr::internal::{EvalContext, eval, filter, into_column};
-use sql_expr::{Expr, all_rows};
+use sql_expr::{EvalContext, Expr, all_rows, eval, filter, into_column};
 use sql_types::{Context, Error, FieldType, Result};
 use tipb::{ExecType, Executor};
 

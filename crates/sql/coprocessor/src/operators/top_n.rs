@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sql_expr::BATCH_ROWS_MAX;
-use sql_expr::internal::EvalContext;
+use sql_expr::{BATCH_ROWS_MAX, EvalContext};
 use sql_types::{Context, FieldType, Result, Value};
 
 use super::keys::{KeyValues, Keys};

@@ -7,10 +7,9 @@
 
 use codec::bytes::decode_bytes;
 use codec::number::{decode_i64, decode_u64};
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::datum::{self, take};
-use sql_types::internal::take_prefix;
-use sql_types::{Column, Error, EvalType, FieldType, Result};
+use sql_types::{Column, Error, EvalType, FieldType, Result, take_prefix};
 use tipb::IndexScan;
 
 use super::row::{Row, Slot};

@@ -6,8 +6,7 @@ mod table;
 
 use codec::number::decode_i64;
 use index::IndexDecoder;
-use sql_expr::all_rows;
-use sql_expr::internal::EvalContext;
+use sql_expr::{EvalContext, all_rows};
 use sql_types::{Error, EvalType, FieldType, Result};
 use table::TableDecoder;
 use tipb::{ColumnInfo, ExecType, Executor};

@@ -3,10 +3,9 @@
 //! A column that a row lacks comes from the common handle, or has its default, or is NULL.
 
 use codec::number::decode_i64;
-use sql_expr::internal::EvalContext;
+use sql_expr::EvalContext;
 use sql_types::field_type::flag;
-use sql_types::internal::datum_flag;
-use sql_types::{Column, Error, FieldType, Result, datum};
+use sql_types::{Column, Error, FieldType, Result, datum, datum_flag};
 use tipb::ColumnInfo;
 
 use super::row::{MARKER, Row, Slot};

@@ -84,7 +84,7 @@ fn batch_has_the_values_of_its_single_rows() {
 
 #[test]
 fn every_signature_has_a_case() {
-    let signatures = sql_expr::internal::signatures().map(|signature| format!("{signature:?}"));
+    let signatures = sql_expr::signatures().map(|signature| format!("{signature:?}"));
     let mut untested = BTreeSet::from_iter(signatures);
 
     for script in scripts() {

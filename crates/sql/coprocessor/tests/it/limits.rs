@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use coprocessor::internal::{Pace, TurnEnd, end_input, run_turn};
-use coprocessor::{Job, JobOptions};
+use coprocessor::{Job, JobOptions, TurnEnd, end_input, run_turn};
 use protobuf::Message as _;
 use sql_scripts::{Plan, Table};
+use sql_types::Pace;
 use tipb::SelectResponse;
 
 use crate::{dag_job, options, pair_of};

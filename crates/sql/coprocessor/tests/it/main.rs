@@ -9,10 +9,11 @@ mod limits;
 mod operators;
 mod replay;
 
-use coprocessor::{DAG, Job, JobOptions, Progress, Result};
+use coprocessor::{DAG, Job, JobOptions, Progress};
 use protobuf::Message as _;
 use runtime::{Rng, Stepper};
 use sql_scripts::Table;
+use sql_types::Result;
 use tipb::{DAGRequest, SelectResponse};
 
 /// The key and the value of a scanned row.

@@ -3,12 +3,11 @@
 
 use sql_types::collation::Charset;
 use sql_types::field_type::{flag, tp};
-use sql_types::internal::json::{self, JsonRef, View};
-use sql_types::internal::{is_continuation, push_display, trim_space};
+use sql_types::json::{JsonRef, View};
 use sql_types::time::{DAY, FSP_MAX, Kind};
 use sql_types::{
     Collation, Context, Decimal, Duration, Error, EvalType, FieldType, Result, Time, Value, code,
-    real_text,
+    is_continuation, json, push_display, real_text, trim_space,
 };
 
 use super::number_cast::{self, Signedness, vector_cast, wrong_json};

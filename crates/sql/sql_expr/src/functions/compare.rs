@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use hashbrown::HashSet;
-use sql_types::internal::json::JsonRef;
+use sql_types::json::JsonRef;
 use sql_types::{Collation, Decimal, Duration, Result, Time, Value, vector_elements};
 
 use crate::call::Call;

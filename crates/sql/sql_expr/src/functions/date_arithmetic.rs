@@ -1,10 +1,12 @@
 //! DATE_ADD and DATE_SUB, for every type of date and of interval.
 
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
-use sql_types::internal::{push_display, trim_space, with_zero_date};
 use sql_types::time::calendar::{day_number, days_in_month};
-use sql_types::time::{DAY, FSP_MAX, Kind, SECOND, is_date_only, number};
-use sql_types::{Decimal, Duration, Error, EvalType, Result, Time, Value, code, real_text};
+use sql_types::time::{DAY, FSP_MAX, Kind, SECOND, is_date_only, number, with_zero_date};
+use sql_types::{
+    Decimal, Duration, Error, EvalType, Result, Time, Value, code, push_display, real_text,
+    trim_space,
+};
 
 use super::cast::on_today;
 use crate::call::Call;

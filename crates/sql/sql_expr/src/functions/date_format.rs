@@ -1,8 +1,7 @@
 //! The layouts of DATE_FORMAT and FROM_UNIXTIME, with English names.
 
-use sql_types::Time;
-use sql_types::internal::push_display;
 use sql_types::time::calendar::{day_number, week, weekday};
+use sql_types::{Time, push_display};
 
 #[rustfmt::skip]
 const MONTHS: [&str; 12] = [

@@ -1,9 +1,7 @@
 //! The JSON functions. A NULL document or path gives NULL, and a NULL value is JSON's null.
 
-use sql_types::internal::Meter;
-use sql_types::internal::json::{self, Document, JsonRef, Member};
-use sql_types::json::{Edit, Path};
-use sql_types::{Error, Json, Result, Value, code};
+use sql_types::json::{Document, Edit, JsonRef, Member, Path};
+use sql_types::{Error, Json, Meter, Result, Value, code, json};
 
 use crate::cache::Cache;
 use crate::call::Call;

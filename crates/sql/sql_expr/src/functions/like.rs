@@ -4,8 +4,8 @@
 //! All others are matched character by character, which can cost the product of both lengths.
 
 use memchr::memmem::Finder;
-use sql_types::internal::{Meter, ascii_folding, take_char};
-use sql_types::{Collation, Result};
+use sql_types::collation::ascii_folding;
+use sql_types::{Collation, Meter, Result, take_char};
 
 use crate::cache::Cache;
 use crate::call::Call;
@@ -145,7 +145,7 @@ fn literal_piece(
             (Token::Char(byte), None) if collation.is_binary() => bytes.push(byte as u8),
             // U+FFFD also matches every invalid byte.
             (Token::Char(character), None) if character != char::REPLACEMENT_CHARACTER => {
-                sql_types::internal::push_char(&mut bytes, character);
+                sql_types::push_char(&mut bytes, character);
             }
             _ => return None,
         }

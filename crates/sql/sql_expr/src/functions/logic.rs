@@ -1,7 +1,7 @@
 //! NOT and XOR, the tests for truth and NULL, and the bit operators. AND and OR are
 //! [`Lazy`](crate::lazy::Lazy).
 
-use sql_types::internal::json::{JsonRef, View};
+use sql_types::json::{JsonRef, View};
 use sql_types::{Result, Value, vector_elements};
 
 use super::number_cast::read_as_real;

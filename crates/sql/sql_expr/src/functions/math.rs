@@ -3,8 +3,7 @@
 use std::f64::consts::PI;
 
 use sql_types::decimal::{Rounding, split_sign};
-use sql_types::internal::trim_space;
-use sql_types::{Decimal, Error, Result, code};
+use sql_types::{Decimal, Error, Result, code, trim_space};
 
 use crate::context::EvalContext;
 

@@ -7,9 +7,10 @@ use std::fmt::Display;
 
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
 use sql_types::field_type::flag;
-use sql_types::internal::json::{self, JsonRef, View};
-use sql_types::internal::{take_prefix, trim_space};
-use sql_types::{Decimal, Error, FieldType, Result, Value, code, real_text};
+use sql_types::json::{JsonRef, View};
+use sql_types::{
+    Decimal, Error, FieldType, Result, Value, code, json, real_text, take_prefix, trim_space,
+};
 
 use crate::context::EvalContext;
 

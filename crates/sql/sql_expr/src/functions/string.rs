@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use memchr::memmem;
 use sql_types::collation::{Charset, chars, decode_gbk, encode_gbk, without_final_spaces};
-use sql_types::internal::{push_char, push_display};
-use sql_types::{Collation, Error, FieldType, Result, code};
+use sql_types::{Collation, Error, FieldType, Result, code, push_char, push_display};
 
 use crate::call::Call;
 use crate::context::EvalContext;

@@ -1,7 +1,6 @@
 //! The vector functions. Sums run in single precision and in index order, as in TiDB.
 
-use sql_types::internal::push_display;
-use sql_types::{Error, FieldType, Result, code, real_text, vector_elements};
+use sql_types::{Error, FieldType, Result, code, push_display, real_text, vector_elements};
 
 use crate::output::OwnedVector;
 use crate::params::Vector;

@@ -4,23 +4,31 @@
 //! (`build`), so their memory is that of their results. [`Json`] is a tree for other programs,
 //! which takes about thirty times as much.
 
-pub(crate) mod build;
-pub(crate) mod contains;
-pub(crate) mod edit;
-pub(crate) mod merge;
+mod build;
+mod contains;
+mod edit;
+mod merge;
 mod order;
-pub(crate) mod parse;
+mod parse;
 mod path;
-pub(crate) mod print;
-pub(crate) mod select;
+mod print;
+mod select;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod tree_paths;
-pub(crate) mod view;
+mod view;
 
+pub use build::{Document, check_depth, write_array, write_object, write_scalar};
+pub use contains::contains;
+pub use edit::{edit, remove};
+pub use merge::{merge_patch, merge_preserve};
+pub use parse::{check_syntax, parse, unescape};
 pub use path::{Edit, Path};
+pub use print::print;
+pub use select::{find, select};
 pub use tree::Json;
+pub use view::{Container, JsonRef, Member, View};
 
 use crate::{Error, code};
 

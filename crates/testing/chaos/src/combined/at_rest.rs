@@ -13,8 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use encryption::MasterKeyConfig;
-use encryption::internal::{Encryption, Layout};
+use encryption::{Encryption, Layout, MasterKeyConfig};
 use memchr::memmem;
 use runtime::Clock;
 use tokio::time::timeout;

@@ -289,7 +289,7 @@ impl<'a> Run<'a> {
         cluster.until_ready().await?;
         if cluster.servers.iter().any(|server| server.disk.is_none()) {
             log("this user may not mount file systems: disk faults are skipped");
-            test_support::skip::skip(test_support::skip::Missing::Mount);
+            test_tools::skip::skip(test_tools::skip::Missing::Mount);
         }
 
         if released_server.is_none() {

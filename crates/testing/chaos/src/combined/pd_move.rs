@@ -17,7 +17,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use kvproto::metapb;
 use kvproto::mvccpb::KeyValue;
-use pd_takeover::internal::{Dump, Entries, Pause, export, import};
+use pd_takeover::{Dump, Entries, Pause, export, import};
 use protobuf::Message as _;
 use rand::RngExt as _;
 use runtime::Clock;

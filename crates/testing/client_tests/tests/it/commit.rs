@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::internal::Request;
-use client::{Client, Error, TimeStamp, TransactionOptions};
+use client::{Client, Error, Request, TimeStamp, TransactionOptions};
 use futures::TryStreamExt as _;
 use futures::future::select;
 use parking_lot::Mutex;

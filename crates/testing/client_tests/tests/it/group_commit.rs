@@ -5,8 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::{GroupCommitter, Request};
-use client::{Error, Result, TimeStamp, TransactionOptions};
+use client::{Error, GroupCommitter, Request, Result, TimeStamp, TransactionOptions};
 use futures::future::{join, join_all, select};
 use online_config::ReadableSize;
 use parking_lot::Mutex;

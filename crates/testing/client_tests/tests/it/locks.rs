@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use client::internal::Request;
-use client::{Client, Error, Transaction, TransactionOptions};
+use client::{Client, Error, Request, Transaction, TransactionOptions};
 use futures::future::{join, join_all};
 use futures::{FutureExt as _, TryStreamExt as _};
 use test_case::test_case;

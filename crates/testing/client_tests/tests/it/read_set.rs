@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use client::internal::{Gateway, ReadSet, Request};
-use client::{Client, Error, KeySpan, Result, TimeStamp, Transaction};
+use client::{Client, Error, Gateway, KeySpan, ReadSet, Request, Result, TimeStamp, Transaction};
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use test_case::test_case;

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV2, KvFormat};
-use client::internal::{CallError, PlacementDriver, Request, Response, Transport, over_transport};
-use client::{Client, Config, TimeStamp};
+use client::{
+    CallError, Client, Config, PlacementDriver, Request, Response, TimeStamp, Transport,
+    over_transport,
+};
 use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;

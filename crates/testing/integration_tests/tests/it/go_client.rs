@@ -1,7 +1,8 @@
 //! The Go client, which most applications use: runs the tests in `go` against these servers. They
 //! are skipped with a notice if Go or its modules are unavailable.
 
-use integration_tests::{Cluster, TikvServer, go};
+use integration_tests::go;
+use test_cluster::{Cluster, TikvServer};
 
 use crate::replicas::{FIRST_REGIONS, until};
 

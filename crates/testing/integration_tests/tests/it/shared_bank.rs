@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use client::{Client, Scan};
 use futures::TryStreamExt as _;
-use integration_tests::{Cluster, Process, binaries, go, request};
+use integration_tests::go;
 use kvproto::kvrpcpb::{APIVersion, ScanLockRequest};
 use tempfile::TempDir;
+use test_cluster::{Cluster, Process, binaries, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 

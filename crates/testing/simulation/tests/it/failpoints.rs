@@ -6,7 +6,7 @@ use std::panic;
 use std::sync::{Arc, Mutex};
 
 use simulation::{Scenario, first_failure_in};
-use test_support::tier;
+use test_tools::tier;
 
 /// Maximum number of seeds to run per mutant.
 const SEEDS: u64 = 400;
@@ -311,7 +311,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
 #[test]
 fn simulation_detects_every_mutant() {
     if !fail::has_failpoints() {
-        return test_support::skip::skip(test_support::skip::Missing::FailPoints);
+        return test_tools::skip::skip(test_tools::skip::Missing::FailPoints);
     }
     let mutant = |name: &str| {
         let found = mutants().find(|(_, point, _)| *point == name);

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::thread;
 
 use simulation::{first_failure, play};
-use test_support::tier;
+use test_tools::tier;
 
 /// A fifth of the time is spent in the allocator.
 #[global_allocator]

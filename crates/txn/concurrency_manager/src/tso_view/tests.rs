@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use runtime::Stepper;
 
 use super::*;
-use crate::{ConcurrencyManager, internal};
+use crate::ConcurrencyManager;
 
 const TICK_MS: u64 = 50;
 
@@ -42,7 +42,7 @@ fn start(stepper: &Stepper) -> (Arc<Pd>, Arc<TsoView>, ConcurrencyManager) {
     let view = Arc::new(TsoView::new(pd.allocate(), None, &pd.runtime));
 
     let manager = ConcurrencyManager::new(TimeStamp::zero());
-    internal::set_tso_view(&manager, view.clone());
+    manager.set_tso_view(view.clone());
 
     let asked = pd.clone();
     let told = view.clone();
@@ -98,7 +98,7 @@ fn confirmation_ends_after_pd_has_reached_the_timestamp() {
         pd.is_down.store(is_down, Ordering::SeqCst);
 
         let ahead = pd.ahead_by(90);
-        stepper.block_on(internal::confirm_ts(&manager, ahead, TsOrigin::Request));
+        stepper.block_on(manager.confirm_ts(ahead, TsOrigin::Request));
         assert!(pd.allocate() > ahead, "PD is down: {is_down}");
     }
 }
@@ -107,7 +107,7 @@ fn confirmation_ends_after_pd_has_reached_the_timestamp() {
 fn max_ts_is_distrusted_for_a_while_after_it_was_ahead() {
     let stepper = Stepper::new(1);
     let (pd, view, manager) = start(&stepper);
-    let confirm = |ts| stepper.block_on(internal::confirm_ts(&manager, ts, TsOrigin::MaxTs));
+    let confirm = |ts| stepper.block_on(manager.confirm_ts(ts, TsOrigin::MaxTs));
 
     confirm(pd.allocate());
     assert!(view.allows_commit_after(pd.allocate(), TsOrigin::MaxTs));

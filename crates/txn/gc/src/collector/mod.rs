@@ -95,13 +95,11 @@ impl Settings {
 
     /// Stops or resumes all removal of versions: by passes, and in the compactions that start from
     /// now on. A restore that replays versions below the safe point needs that.
-    #[doc(hidden)]
     pub fn set_paused(&self, is_paused: bool) {
         self.0.is_paused.store(is_paused, Ordering::SeqCst);
     }
 
     /// Returns whether the removal of versions is stopped.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.0.is_paused.load(Ordering::SeqCst)

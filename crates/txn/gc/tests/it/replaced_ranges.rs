@@ -6,9 +6,9 @@ use api_version::{ApiV2, KvFormat as _, RawValue};
 use concurrency_manager::SafePoint;
 use engine_mem::MemEngine;
 use engine_rocks::{Config, RocksEngine};
-use engine_traits::internal::RangeLatches;
 use engine_traits::{
-    Cf, CompactionFilter, KvEngine, Peekable as _, Verdict, WriteBatch as _, WriteOptions,
+    Cf, CompactionFilter, KvEngine, Peekable as _, RangeLatches, Verdict, WriteBatch as _,
+    WriteOptions,
 };
 use gc::{Data, Pass};
 use tempfile::TempDir;

@@ -77,7 +77,6 @@ impl<S: Snapshot> SnapshotReader<S> {
 
     /// Returns the lock of `key` in the lock column family. Unlike the in-memory locks, a follower
     /// has that too.
-    #[doc(hidden)]
     pub fn load_persisted_lock(&mut self, key: &Key) -> Result<Option<LockValue>> {
         self.statistics.lock.get += 1;
         let parsed =

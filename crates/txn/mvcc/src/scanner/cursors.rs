@@ -2,10 +2,8 @@
 
 use std::cmp::Ordering;
 
-use engine_traits::internal::ScanFrom;
-use engine_traits::{Cf, EngineIterator, IterOptions};
-use kv::Snapshot;
-use kv::internal::KeyBounds;
+use engine_traits::{Cf, EngineIterator, IterOptions, ScanFrom};
+use kv::{KeyBounds, Snapshot};
 use txn_types::{Key, TimeStamp, Write};
 
 use super::deleted_run::DeletedRun;

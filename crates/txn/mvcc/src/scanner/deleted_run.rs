@@ -1,11 +1,10 @@
 //! Notices the runs of deleted keys that a scan passes, and reports them to the engine as empty
-//! spans. `engine_traits::internal::EmptySpans` argues why later scans may skip those.
+//! spans. `engine_traits::EmptySpans` argues why later scans may skip those.
 //!
 //! A key counts as deleted if it has no value at the scan's timestamp, no record above it, and no
 //! lock. Every other key ends the run.
 
-use kv::Snapshot;
-use kv::internal::KeyBounds;
+use kv::{KeyBounds, Snapshot};
 use txn_types::TimeStamp;
 
 use super::Direction;

@@ -2,7 +2,7 @@
 //! found empty. A span has whole user keys, so the scanner sees them as never written.
 
 use engine_traits::{EngineIterator, Result};
-use kv::internal::KeyBounds;
+use kv::KeyBounds;
 
 pub(super) type Span = KeyBounds<Vec<u8>>;
 

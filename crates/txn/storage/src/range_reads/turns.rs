@@ -12,8 +12,7 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use kv::{MeteredRead, Snapshot};
-use mvcc::Stop;
-use mvcc::internal::RangesScanner;
+use mvcc::{RangesScanner, Stop};
 use runtime::{Clock, Instant};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};

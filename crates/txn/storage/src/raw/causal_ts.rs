@@ -58,7 +58,7 @@ const _: () = assert!(
 const RENEW_AFTER: Duration = Duration::from_millis(10);
 
 /// Age at which a batch is no longer used.
-const USABLE_MAX: Duration = txn_types::internal::RAW_TS_AGE_MAX;
+const USABLE_MAX: Duration = txn_types::RAW_TS_AGE_MAX;
 
 /// How long writes wait for a batch before they fail.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -254,7 +254,6 @@ impl CausalTs {
 
     /// Returns the highest timestamp up to `now` at or below which no raw write of this store can
     /// still be applied. PD must have allocated `now` before the call.
-    #[doc(hidden)]
     #[must_use]
     pub fn resolved(&self, now: TimeStamp) -> TimeStamp {
         let mut state = self.shared.state.lock();

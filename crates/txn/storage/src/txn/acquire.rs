@@ -35,7 +35,6 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use concurrency_manager::KeySpan;
-use concurrency_manager::internal::check_ts;
 use engine_traits::Cf;
 use futures::StreamExt as _;
 use futures::future::{Either, select};
@@ -164,7 +163,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             .max(request.for_update_ts)
             .max(ts_before(request.min_commit_ts));
         concurrency_manager.renew_limit_for(newest_ts).await;
-        if let Err(error) = check_ts(concurrency_manager, newest_ts, KIND) {
+        if let Err(error) = concurrency_manager.check_ts(newest_ts, KIND) {
             return attempt.responder.send(Err(error.into()));
         }
 

@@ -2,8 +2,7 @@
 //!
 //! See `docs/adr/0026-verified-time.md`.
 
-use concurrency_manager::internal::{TsOrigin, published_commit_ts, tso_view};
-use concurrency_manager::{ConcurrencyManager, LockGuard};
+use concurrency_manager::{ConcurrencyManager, LockGuard, TsOrigin};
 use txn_types::TimeStamp;
 
 use super::command::WriteCommand;
@@ -29,7 +28,7 @@ pub(super) enum Effect {
 
 impl Effect {
     pub(super) fn of(memory_locks: &[LockGuard], committed: &[(TimeStamp, TimeStamp)]) -> Effect {
-        match memory_locks.iter().map(published_commit_ts).max() {
+        match memory_locks.iter().map(LockGuard::min_commit_ts).max() {
             Some(commit_ts) => Effect::CommitsAt(commit_ts),
             None if committed.is_empty() => Effect::Other,
             None => Effect::Commits,
@@ -62,7 +61,7 @@ impl Claim {
             Effect::Commits | Effect::Other => self.ts,
         };
 
-        if tso_view(manager).is_none_or(|view| view.has_reached(ts)) {
+        if manager.tso_view().is_none_or(|view| view.has_reached(ts)) {
             Confirmation::Needless
         } else if ts > self.ts {
             Confirmation::BeforeWrite(ts, TsOrigin::MaxTs)

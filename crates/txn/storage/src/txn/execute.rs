@@ -16,8 +16,7 @@ use std::num::NonZeroU64;
 use std::pin::pin;
 use std::time::Duration;
 
-use concurrency_manager::KeySpan;
-use concurrency_manager::internal::{TsOrigin, check_ts, confirm_ts};
+use concurrency_manager::{KeySpan, TsOrigin};
 use engine_traits::Cf;
 use futures::future::join;
 use kv::{Engine, Modify, Snapshot, SnapshotContext, WriteData};
@@ -26,8 +25,7 @@ use lock_manager::LockManager;
 use mvcc::Statistics;
 use runtime::Instant;
 use tracker::TrackerHandle;
-use txn_types::internal::hull;
-use txn_types::{Key, KeyRange};
+use txn_types::{Key, KeyRange, hull};
 
 use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
 use super::confirmation::{Claim, Confirmation, Effect};
@@ -71,7 +69,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
         let claim = Claim::of(&command);
         concurrency_manager.renew_limit_for(claim.ts).await;
-        check_ts(concurrency_manager, claim.ts, C::KIND)?;
+        concurrency_manager.check_ts(claim.ts, C::KIND)?;
 
         let (mut guard, before_snapshot, (processed, term)) =
             self.begin(&env, command, &place).await?;
@@ -97,7 +95,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             let unconfirmed_ts = match claim.confirmation(effect, concurrency_manager) {
                 Confirmation::Needless => None,
                 Confirmation::BeforeWrite(ts, origin) => {
-                    Box::pin(confirm_ts(concurrency_manager, ts, origin)).await;
+                    Box::pin(concurrency_manager.confirm_ts(ts, origin)).await;
                     None
                 }
                 Confirmation::BeforeResponse(ts) => Some(ts),
@@ -127,7 +125,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
             match unconfirmed_ts {
                 Some(ts) => {
-                    let confirmed = confirm_ts(concurrency_manager, ts, TsOrigin::Request);
+                    let confirmed = concurrency_manager.confirm_ts(ts, TsOrigin::Request);
                     let (written, ()) = Box::pin(join(write, confirmed)).await;
                     written?;
                 }

@@ -17,7 +17,7 @@ use futures::future::Either;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt as _};
 use kv::{
-    Engine, LocalEngine, LocalSnapshot, Modify, SnapshotContext, Subscribed, WriteData, WriteEvent,
+    Engine, LocalEngine, Modify, RegionSnapshot, SnapshotContext, Subscribed, WriteData, WriteEvent,
 };
 use kvproto_core::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use lock_manager::NoDetector;

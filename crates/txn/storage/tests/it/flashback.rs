@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 
 use api_version::ApiV1;
-use concurrency_manager::internal::{TsoView, set_tso_view};
+use concurrency_manager::TsoView;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::{Either, ready, select};
@@ -427,7 +427,7 @@ fn write_that_waits_through_a_whole_flashback_is_rejected() {
     let world = World::new(1);
     let manager = world.storage.concurrency_manager();
     let tso_view = Arc::new(TsoView::new(90.into(), None, &world.stepper.runtime()));
-    set_tso_view(manager, tso_view.clone());
+    manager.set_tso_view(tso_view.clone());
 
     // The 1PC will commit at 101, and first waits for a PD that does not respond.
     manager.update_max_ts(100.into(), "test").unwrap();

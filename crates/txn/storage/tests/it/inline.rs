@@ -5,9 +5,8 @@ use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use futures::FutureExt as _;
 use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
-use storage::{
-    AcquirePessimisticLock, Error, PessimisticLocked, RawScanRequest, Result, ValueEntry,
-};
+use mvcc::ValueEntry;
+use storage::{AcquirePessimisticLock, Error, PessimisticLocked, RawScanRequest, Result};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use crate::harness::{World, tracker};

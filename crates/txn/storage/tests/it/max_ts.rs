@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt as _;
+use mvcc::ValueEntry;
 use parking_lot::Mutex;
-use storage::{GetCommand, Readiness, Result, RunConsumer, ValueEntry};
+use storage::{GetCommand, Readiness, Result, RunConsumer};
 use txn_types::{Key, TimeStamp};
 
 use crate::harness::{Call, World, tracker};

@@ -1,8 +1,7 @@
 //! Adds to the errors of `bulk` what the operator can do next, in terms of flags and commands.
 
 use anyhow::anyhow;
-use bulk::Error;
-use bulk::internal::is_denied;
+use bulk::{Error, is_denied};
 
 use crate::flags::Target;
 

@@ -17,7 +17,7 @@ use std::fmt;
 use std::io::{BufRead, Read as _};
 
 use anyhow::{Context as _, ensure};
-use bulk::internal::Visit;
+use bulk::Visit;
 use serde::Serialize;
 
 use self::columns::{Columns, names_both_columns};

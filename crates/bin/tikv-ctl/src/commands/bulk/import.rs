@@ -10,8 +10,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bulk::internal::{AscendingImport, Order, Visit, is_denied};
-use bulk::{Cluster, Import, ImportOptions, ImportSummary};
+use bulk::{
+    AscendingImport, Cluster, Import, ImportOptions, ImportSummary, Order, Visit, is_denied,
+};
 use serde_json::json;
 
 use super::backup::show_totals;

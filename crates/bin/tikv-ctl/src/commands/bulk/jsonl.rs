@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use anyhow::{Context as _, anyhow, bail};
-use bulk::internal::Visit;
+use bulk::Visit;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::io::{BufRead, Write};
 use std::ops::Range;
 
 use anyhow::{Context as _, bail, ensure};
-use bulk::internal::Visit;
+use bulk::Visit;
 
 use super::csv::{self, Layout};
 use super::jsonl;

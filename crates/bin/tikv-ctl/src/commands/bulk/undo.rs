@@ -1,8 +1,7 @@
 //! `tikv-ctl undo`: its options, its preview and its confirmation.
 
 use anyhow::{Context as _, ensure};
-use bulk::internal::{Undo, UndoCounts, UndoOptions};
-use bulk::{ApiVersion, TimeStamp};
+use bulk::{ApiVersion, TimeStamp, Undo, UndoCounts, UndoOptions};
 use serde_json::json;
 
 use super::backup::location_of;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use cluster_control::RegionGroup;
 use kvproto::metapb::{PeerRole, Store, StoreState};
 use kvproto::pdpb::StoreStats;
-use pd_health::Report;
-use pd_health::internal::{Reach, RegionGroups, RuleStatus, StoreHealth, Survey, evaluate};
+use pd_health::{Reach, RegionGroups, Report, StoreHealth, Survey, evaluate};
+use pd_scheduler::RuleStatus;
 
 use crate::commands::cluster::members::Members;
 use crate::commands::regions::list;

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use pd_health::{Condition, Verdict};
-use security::internal::REJECTION_WORDS;
+use security::REJECTION_WORDS;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::cluster::heartbeats;

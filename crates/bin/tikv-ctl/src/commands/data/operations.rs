@@ -8,16 +8,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use bulk::internal::require_no_gap;
-use client::internal::Gateway;
+use bulk::require_no_gap;
 use client::{
-    Client, ColumnFamily, Config, Pairs, Scan, Snapshot, TimeStamp, Transaction,
+    Client, ColumnFamily, Config, Gateway, Pairs, Scan, Snapshot, TimeStamp, Transaction,
     TransactionOptions, Ttl,
 };
-use cluster_control::internal::gap_records;
+use cluster_control::gap_records;
 use futures::TryStreamExt as _;
-use txn_types::KeyRange;
-use txn_types::internal::successor;
+use txn_types::{KeyRange, successor};
 
 use crate::connect::pd_http::why_no_leader;
 use crate::flags::data::{RawOp, ReadTime, ScanArgs, TxnOp};

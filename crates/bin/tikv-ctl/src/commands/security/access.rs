@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use ::access::internal::{KeyKind, Mode, Policy, Prefix};
+use ::access::{KeyKind, Mode, Policy, Prefix};
 use anyhow::{Context as _, anyhow, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use client::internal::ToolClient;
-use pd_client::internal::gc_states_with_barriers;
+use client::ToolClient;
+use pd_client::gc_states_with_barriers;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::data::operations::client_config;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
-use cluster_control::internal::range_count::{self, Bounds, RangeCount};
-use cluster_control::rpc;
+use cluster_control::range_count::{Bounds, RangeCount};
+use cluster_control::{range_count, rpc};
 use futures::future::{join_all, try_join_all};
 use grpcio::CallOption;
 use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;

@@ -1,7 +1,7 @@
 //! `tikv-ctl abort-txn`: ends a transaction whose client does not.
 
 use anyhow::{bail, ensure};
-use client::internal::{LockOutcome, abort_transaction};
+use client::{LockOutcome, abort_transaction};
 use serde_json::json;
 
 use crate::commands::data::operations::connect;

@@ -1,6 +1,6 @@
 //! `etcdserverpb.KV`: Range, Put, DeleteRange, Txn, Compact.
 
-use access::internal::Need;
+use access::Need;
 use futures::FutureExt as _;
 use grpcio::{RpcContext, RpcStatus, UnarySink};
 use kvproto::etcdserverpb::{

@@ -9,7 +9,7 @@ use kvproto::etcdserverpb::{
 };
 use pd_etcd::EtcdError;
 use protobuf::Message as _;
-use security::internal::Caller;
+use security::Caller;
 
 use super::super::streams::malformed;
 use super::super::{Service, Shared};

@@ -1,4 +1,4 @@
-//! The etcd v3 services on PD's port. They only translate for [`etcd`](crate::etcd), which holds
+//! The etcd v3 services on PD's port. They only translate for [`etcd`](pd_etcd), which holds
 //! all the rules. The calls for users, alarms, snapshots and adding or updating members return
 //! `UNIMPLEMENTED`.
 //!

@@ -17,7 +17,7 @@ use kvproto::etcdserverpb::{
 use kvproto::mvccpb::Event;
 use pd_core::Cluster;
 use pd_etcd::{EtcdError, EventBatch, KeyRange, WatchFilter, event_bytes};
-use security::internal::Caller;
+use security::Caller;
 
 use super::super::events::ROUND_BYTES;
 use super::super::streams::malformed;

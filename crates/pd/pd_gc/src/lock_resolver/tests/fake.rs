@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use client::internal::{CallError, PlacementDriver, Request, Response, Transport};
+use client::{CallError, PlacementDriver, Request, Response, Transport};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use kvproto::errorpb;

@@ -23,8 +23,7 @@ use grpcio::{ClientCStreamSender, WriteFlags};
 use kvproto::bounded;
 use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotChunk};
 use kvproto::tikvpb::TikvClient;
-use runtime::Instant;
-use runtime::internal::Priority;
+use runtime::{Instant, Priority};
 
 use self::call::{Failure, Received};
 pub use self::limits::SnapshotLimits;

@@ -4,15 +4,14 @@
 //! separators. A wrong size or checksum is an error, and an error leaves no files behind. File
 //! names are generated locally: no data from another store becomes a path.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::vec;
+use std::{fs, vec};
 
 use crc32fast::Hasher;
-use data_files::internal::{DataFiles, File, Obsolete};
+use data_files::{DataFiles, File, Obsolete};
 use kvproto::raft_serverpb::SnapshotCFFile;
 use rustix::fs::Advice;
 

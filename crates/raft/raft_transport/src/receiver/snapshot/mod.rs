@@ -24,14 +24,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use data_files::internal::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete};
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use kvproto::bounded;
 use kvproto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
-use runtime::Runtime;
-use runtime::internal::Priority;
-use security::internal::Caller;
+use runtime::{Priority, Runtime};
+use security::Caller;
 
 pub use self::files::SnapshotFiles;
 use self::files::{Incoming, SHORT};

@@ -1,6 +1,6 @@
 //! Creates a Raft group from its persisted state, or without any.
 
-use data_files::internal::DataFiles;
+use data_files::DataFiles;
 use engine_traits::KvEngine;
 use kvproto_messages::metapb;
 use kvproto_messages::raft_serverpb::{

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use engine_traits::internal::WalBypassState;
+use engine_traits::WalBypassState;
 
 use crate::tasks::FirstIndexes;
 

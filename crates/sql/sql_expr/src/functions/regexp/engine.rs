@@ -14,8 +14,7 @@ use regex_automata::nfa::thompson::{self, NFA, WhichCaptures};
 use regex_automata::util::captures::Captures;
 use regex_automata::{Anchored, Input, MatchKind};
 use regex_syntax::hir::Hir;
-use sql_types::internal::Meter;
-use sql_types::{Error, Result, code};
+use sql_types::{Error, Meter, Result, code};
 
 use super::costs::{folded_chars, positions};
 use super::go_syntax::translate;

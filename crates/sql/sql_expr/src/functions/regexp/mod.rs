@@ -12,8 +12,7 @@ use std::ops::Range;
 use engine::{Flags, Regex, failed};
 use sql_types::collation::to_utf8;
 use sql_types::field_type::tp;
-use sql_types::internal::Meter;
-use sql_types::{FieldType, Result, Value};
+use sql_types::{FieldType, Meter, Result, Value};
 use tipb::ScalarFuncSig;
 
 use crate::cache::Cache;

@@ -5,7 +5,7 @@ use std::fs;
 use engine_traits::Cf;
 use kvproto::brpb::{CipherInfo, CompressionType};
 use kvproto::import_sstpb::{ApplyRequest, ImportSstClient};
-use log_format::internal::{PieceBuilder, PieceKind};
+use log_format::{PieceBuilder, PieceKind};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use txn_types::{Write, WriteType};

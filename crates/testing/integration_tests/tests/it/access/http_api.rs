@@ -1,12 +1,11 @@
 //! The caller's role in the HTTP API, whose own client has the certificate of a node.
 
-use client::KeySpan;
-use client::internal::Gateway;
+use client::{Gateway, KeySpan};
 use futures::StreamExt as _;
 use serde_json::Value;
 use test_cluster::{Trust, get};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use txn_types::internal::reserved;
+use txn_types::reserved;
 
 use super::locks::hold_lock;
 use super::site::{ROOT, Site, reference_table};

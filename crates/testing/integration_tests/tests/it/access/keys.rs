@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use client::internal::{KeyForm, ToolClient};
-use kvproto::coprocessor;
-use kvproto::kvrpcpb as pb;
+use client::{KeyForm, ToolClient};
+use kvproto::{coprocessor, kvrpcpb as pb};
 use protobuf::descriptor::FileDescriptorSet;
 use protobuf::{Message, RepeatedField};
 use test_support::sample::request_of;

@@ -2,7 +2,7 @@
 //!
 //! The reader has the prefix `a/`. The primary keys are under `p/`, in another region.
 
-use client::internal::{KeyForm, ToolClient};
+use client::{KeyForm, ToolClient};
 use integration_tests::go;
 use kvproto::kvrpcpb::{self as pb, Context, Op};
 use kvproto::tikvpb::TikvClient;

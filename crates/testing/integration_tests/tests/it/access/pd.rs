@@ -302,7 +302,7 @@ async fn tenant_learns_only_of_the_gaps_in_its_keys() {
     site.run(ROOT, "unsafe-destroy-range a/ a0 --yes");
     site.fails("tenant", &read, "no longer has that past");
 
-    let keys = cluster_control::internal::gap_records::after(before);
+    let keys = cluster_control::gap_records::after(before);
     let mut request = meta::GetRequest::default();
     request.set_key(keys.start);
     request.set_range_end(keys.end);

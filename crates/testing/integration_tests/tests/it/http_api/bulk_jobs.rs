@@ -2,8 +2,10 @@
 
 use std::sync::Once;
 
-use bulk::internal::{AscendingImport, Order, Undo, UndoOptions, Visit};
-use bulk::{Cluster, Error, ImportOptions, KeyKind, KeyRange, Monitor};
+use bulk::{
+    AscendingImport, Cluster, Error, ImportOptions, KeyKind, KeyRange, Monitor, Order, Undo,
+    UndoOptions, Visit,
+};
 use test_case::test_case;
 use test_cluster::TikvServer;
 use tokio::runtime::Runtime;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::internal::Deadline;
+use client::Deadline;
 use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::json;
 use test_cluster::{Cluster, TikvServer};

@@ -13,7 +13,7 @@ use test_case::test_case;
 use test_cluster::{PollPauses, Response, TikvServer, free_address};
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
-use txn_types::internal::reserved;
+use txn_types::reserved;
 
 use super::watch::{next_commit, open};
 use super::{Api, assert_fails, ctl, start, start_with_one_region, success};
@@ -254,7 +254,7 @@ async fn restore_brings_back_keys_without_their_ttl() {
     success(&target_api.send("DELETE /v1/kv/none", &headers, b"").await);
     assert!(ctl(&target, &format!("restore {backup}")).contains("the checksum matches"));
 
-    let gateway = client::internal::Gateway(connect(&target, "").await);
+    let gateway = client::Gateway(connect(&target, "").await);
     let ts = gateway.0.timestamp().await.unwrap();
     let snapshot = gateway.snapshot_with_reserved_keys(ts);
     let pairs: Vec<client::Pair> = snapshot.scan(..).try_collect().await.unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 
 use client::{Error, WatchOptions};
 use kvproto::kvrpcpb::CommitRequest;
-use log_format::internal::{decode_metadata, encode_metadata};
+use log_format::{decode_metadata, encode_metadata};
 use test_cluster::TikvServer;
 
 use super::{FREQUENT_FLUSHES, Source, run};

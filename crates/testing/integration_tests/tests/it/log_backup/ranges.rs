@@ -3,7 +3,7 @@
 use std::fs;
 
 use client::{Error, TimeStamp, WatchOptions};
-use cluster_control::internal::gap_records;
+use cluster_control::gap_records;
 use futures::{StreamExt as _, stream};
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
 use kvproto::kvrpcpb::DeleteRangeRequest;

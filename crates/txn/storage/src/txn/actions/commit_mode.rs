@@ -11,8 +11,7 @@
 //!
 //! Must never: compute a timestamp before the lock is visible to readers.
 
-use concurrency_manager::internal::{TsOrigin, tso_view};
-use concurrency_manager::{ConcurrencyManager, LockGuard, MemoryLock};
+use concurrency_manager::{ConcurrencyManager, LockGuard, MemoryLock, TsOrigin};
 use mvcc::MvccTxn;
 use txn_types::{Key, Lock, SharedLocks, TimeStamp, Write, WriteType};
 
@@ -103,7 +102,7 @@ impl<'a> CommitMode<'a> {
         }
         let is_async = self.kind == CommitKind::Async;
         let latest = self.max_commit_ts;
-        let tso_view = tso_view(self.concurrency_manager);
+        let tso_view = self.concurrency_manager.tso_view();
 
         let guard = self.concurrency_manager.publish(key, |max_ts| {
             let requested_ts = lock.ts.max(for_update_ts).next().max(lock.min_commit_ts);

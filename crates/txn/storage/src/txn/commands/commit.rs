@@ -5,7 +5,6 @@
 //! Must never: commit below a lock's `min_commit_ts`, which readers rely on.
 
 use concurrency_manager::ConcurrencyManager;
-use concurrency_manager::internal::commit_floor;
 use kv::Snapshot;
 use kvproto_core::kvrpcpb::{self, CommitRole};
 use mvcc::{MvccTxn, SnapshotReader};
@@ -102,7 +101,7 @@ impl KeyedCommand for Commit {
         manager: &ConcurrencyManager,
     ) -> Result<TimeStamp> {
         for key in &self.target.keys {
-            if let Some(floor) = commit_floor(manager).above(self.commit_ts, key) {
+            if let Some(floor) = manager.commit_floor().above(self.commit_ts, key) {
                 reject_if_commit_point(txn, reader, key, self.commit_ts, floor)?;
             }
             commit_key(txn, reader, key, self.commit_ts, self.role)?;

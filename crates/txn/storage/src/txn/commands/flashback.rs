@@ -29,14 +29,13 @@
 use std::future::Future;
 
 use api_version::{ApiVersion, CommandKind};
-use concurrency_manager::KeySpan;
-use concurrency_manager::internal::{TsOrigin, confirm_ts};
+use concurrency_manager::{KeySpan, TsOrigin};
 use kv::{Engine, Snapshot, SnapshotContext, region_error};
 use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{ChangedKeys, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;
-use txn_types::internal::reserved::{is_encoded_reserved, range_near};
+use txn_types::reserved::{is_encoded_reserved, range_near};
 use txn_types::{Key, KeyRange, LockValue, TimeStamp, Write};
 
 use super::flashback_steps::{CommitFirst, LockFirst, RewriteKeys, RollbackLocks};
@@ -341,7 +340,9 @@ impl<E: Engine, L: LockManager> Work<E, L> {
         let concurrency_manager = &self.scheduler.shared.concurrency_manager;
         concurrency_manager.renew_limit_for(commit_ts).await;
         concurrency_manager.update_max_ts(commit_ts, FLASHBACK)?;
-        confirm_ts(concurrency_manager, commit_ts, TsOrigin::Request).await;
+        concurrency_manager
+            .confirm_ts(commit_ts, TsOrigin::Request)
+            .await;
 
         if let Progress::Prepared(first) = self.progress(commit_ts).await?
             && let Err(error) = self.write(first, commit_ts).await

@@ -514,7 +514,7 @@ fn value(found: Option<&[u8]>) -> String {
     found.map_or("not found".to_owned(), show::bytes)
 }
 
-fn entry(found: Option<storage::ValueEntry>) -> String {
+fn entry(found: Option<mvcc::ValueEntry>) -> String {
     match found {
         None => "not found".to_owned(),
         Some(entry) => {
@@ -527,8 +527,8 @@ fn entry(found: Option<storage::ValueEntry>) -> String {
     }
 }
 
-pub(super) fn pairs(pairs: Vec<Result<storage::KvPair>>) -> Lines {
-    let line = |pair: Result<storage::KvPair>| match pair {
+pub(super) fn pairs(pairs: Vec<Result<mvcc::KvPair>>) -> Lines {
+    let line = |pair: Result<mvcc::KvPair>| match pair {
         Ok((key, entry)) => format!("{} = {}", show::bytes(&key), show::bytes(&entry.value)),
         Err(error) => show::error(&error),
     };

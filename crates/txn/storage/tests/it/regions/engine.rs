@@ -14,7 +14,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use kv::in_memory_locks::{RegionLocks, SnapshotLocks};
 use kv::{
-    Engine, LocalEngine, LocalSnapshot, Snapshot, SnapshotContext, Subscribed, WriteData,
+    Engine, LocalEngine, RegionSnapshot, Snapshot, SnapshotContext, Subscribed, WriteData,
     WriteEvent, region_error,
 };
 use kvproto_core::errorpb;

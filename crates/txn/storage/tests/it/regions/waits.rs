@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use mvcc::ValueEntry;
 use parking_lot::Mutex;
-use storage::{GetCommand, Readiness, RunConsumer, ValueEntry};
+use storage::{GetCommand, Readiness, RunConsumer};
 
 use super::*;
 

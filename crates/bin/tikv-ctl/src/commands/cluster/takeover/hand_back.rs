@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
-use pd_takeover::internal::{Pause, export, is_store_generation};
+use pd_takeover::{Pause, export, is_store_generation};
 use serde_json::json;
 
 use super::own_pd::OwnPd;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use pd_takeover::internal::Entries;
+use pd_takeover::Entries;
 use serde_json::json;
 
 use super::Context;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use kvproto::metapb::Store;
-use pd_takeover::internal::Findings;
+use pd_takeover::Findings;
 use serde_json::{Value, json};
 
 use super::Context;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use pd_takeover::internal::{Dump, Import, Pause, import, imported_revision};
+use pd_takeover::{Dump, Import, Pause, import, imported_revision};
 use serde_json::json;
 
 use super::own_pd::OwnPd;

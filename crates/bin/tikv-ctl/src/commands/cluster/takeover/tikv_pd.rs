@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use kvproto::etcdserverpb::RequestOp;
 use kvproto::pdpb::{GetMembersRequest, GetMembersResponse, Member, PdClient};
-use pd_takeover::internal::{Dump, Pause, RECORD_PREFIX, Report, Writes};
+use pd_takeover::{Dump, Pause, RECORD_PREFIX, Report, Writes};
 use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
 

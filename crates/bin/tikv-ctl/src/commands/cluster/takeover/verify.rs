@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use pd_takeover::internal::Report;
+use pd_takeover::Report;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -1,0 +1,150 @@
+//! Decides what a backup covers: its kinds of keys, their ranges, and what it leaves out.
+
+use api_version::ApiVersion;
+use client::{ColumnFamily, Scan};
+use cluster_control::KeyspaceDefinition;
+use futures::TryStreamExt as _;
+use txn_types::{Key, KeyRange};
+
+use super::BackupOptions;
+use crate::error::is_denied;
+use crate::keys::{Keys, span_of};
+use crate::manifest::{Manifest, Section};
+use crate::session::Session;
+use crate::{Error, KeyKind, Result};
+
+/// Returns the manifest of a new backup, without its keyspaces and its segments.
+pub(super) fn manifest_for(
+    session: &Session<'_>,
+    options: &BackupOptions,
+    keyspace: Option<&KeyspaceDefinition>,
+) -> Result<Manifest> {
+    let cluster = session.cluster;
+    let keyspace_id = keyspace.map(|keyspace| keyspace.id);
+
+    let mut left_out = Vec::new();
+    let kinds = kinds_for(session, options, &mut left_out)?;
+    let skips_txn_values = cluster.api_version == ApiVersion::V1 && cluster.computes_digests();
+
+    let mut sections = Vec::new();
+    for kind in kinds {
+        let range = cluster.keys(kind)?.select(keyspace_id, &options.range);
+
+        sections.extend(range.map(|range| Section {
+            kind,
+            range,
+            skips_txn_values: skips_txn_values && kind == KeyKind::Raw,
+            origin_secs: 0,
+            segments: Vec::new(),
+        }));
+    }
+    if sections.is_empty() {
+        return Err(Error::Invalid("the range can have no keys".to_owned()));
+    }
+
+    let mut manifest = Manifest::new(sections);
+    manifest.keyspace = keyspace.map(|keyspace| keyspace.name.clone());
+    manifest.left_out = left_out;
+    Ok(manifest)
+}
+
+/// Returns the kinds of keys to back up. Adds what that leaves out to `left_out`.
+fn kinds_for(
+    session: &Session<'_>,
+    options: &BackupOptions,
+    left_out: &mut Vec<String>,
+) -> Result<Vec<KeyKind>> {
+    let cluster = session.cluster;
+    if cluster.api_version == ApiVersion::V1ttl {
+        return Ok(vec![options.kind.unwrap_or(KeyKind::Raw)]);
+    }
+
+    // Only under API V1 can raw keys be in the column families of transactions. A role on a prefix
+    // may not read those, and a backup of transactional keys fails anyway when it meets a raw one.
+    let is_txn_range = options.kind == Some(KeyKind::Txn) && options.range != KeyRange::default();
+
+    let mut has_txn_keys = false;
+    if cluster.api_version == ApiVersion::V1 && !is_txn_range {
+        for (cf, name) in [(ColumnFamily::Write, "write"), (ColumnFamily::Lock, "lock")] {
+            let first_kind = match first_kind_in(session, cf, &options.range) {
+                Err(error) if is_denied(&error) => None,
+                found => found?,
+            };
+
+            match first_kind {
+                None => {}
+                Some(KeyKind::Txn) => has_txn_keys = true,
+                Some(KeyKind::Raw) if options.kind == Some(KeyKind::Raw) => {
+                    left_out.push(format!("the raw keys in the column family {name}"));
+                }
+                Some(KeyKind::Raw) => {
+                    return Err(Error::Invalid(format!(
+                        "the column family {name} has raw keys, which no backup can hold; a backup of only raw keys takes those of the default column family"
+                    )));
+                }
+            }
+        }
+    }
+
+    // An earlier version would copy the long values of transactions as raw keys.
+    let tells_kinds_apart = cluster.api_version == ApiVersion::V2 || cluster.computes_digests();
+    let only_kind = match options.kind {
+        Some(kind) => kind,
+        None if tells_kinds_apart => return Ok(vec![KeyKind::Txn, KeyKind::Raw]),
+        None if has_txn_keys => KeyKind::Txn,
+        None => KeyKind::Raw,
+    };
+
+    let other_kind = match only_kind {
+        KeyKind::Txn => KeyKind::Raw,
+        KeyKind::Raw => KeyKind::Txn,
+    };
+    left_out.push(format!("any {other_kind} keys"));
+    Ok(vec![only_kind])
+}
+
+/// Returns the kind of the first entry of a range in the column family `write` or `lock`. A raw key
+/// further on ends a backup of transactional keys when the store meets it.
+fn first_kind_in(
+    session: &Session<'_>,
+    cf: ColumnFamily,
+    range: &KeyRange,
+) -> Result<Option<KeyKind>> {
+    let raw = session.client().in_keyspace(None).raw().with_cf(cf);
+
+    let first = session.retry(|| {
+        let mut entries = raw.scan(Scan::from(span_of(range)).keys_only().limit(1));
+        session.wait(entries.try_next())
+    })?;
+
+    Ok(first.map(|(stored_key, _)| {
+        let encoded = match cf {
+            ColumnFamily::Write => Key::truncate_ts_for(&stored_key),
+            _ => Ok(stored_key.as_slice()),
+        };
+
+        match encoded.and_then(Key::raw_from_encoded) {
+            Ok(_) => KeyKind::Txn,
+            Err(_) => KeyKind::Raw,
+        }
+    }))
+}
+
+/// Returns the sorted keys that no segment may cross, so that a restore can move each keyspace.
+pub(super) fn keyspace_bounds(keys: Keys, keyspaces: &[KeyspaceDefinition]) -> Vec<Vec<u8>> {
+    if keys.api_version != ApiVersion::V2 {
+        return Vec::new();
+    }
+
+    let range_of =
+        |keyspace: &KeyspaceDefinition| KeyRange::with_prefix(&keys.kind.prefix(keyspace.id));
+    let ranges = keyspaces
+        .iter()
+        .map(range_of)
+        .chain([keys.kind.in_all_keyspaces()]);
+
+    let mut bounds: Vec<Vec<u8>> = ranges.flat_map(|range| [range.start, range.end]).collect();
+    bounds.sort_unstable();
+    bounds.dedup();
+    bounds
+}
