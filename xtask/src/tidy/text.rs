@@ -63,13 +63,6 @@ impl<'t> File<'t> {
         self.path.ends_with(".md")
     }
 
-    pub(super) fn kind_at(&self, offset: usize) -> Kind {
-        let index = self
-            .regions
-            .partition_point(|(_, range)| range.end <= offset);
-        self.regions[index].0
-    }
-
     /// Returns `path:line` for a byte offset.
     pub(super) fn place(&self, offset: usize) -> String {
         let line = self.text[..offset].matches('\n').count() + 1;

@@ -69,11 +69,17 @@ pub type SharedSchedule = Arc<Mutex<Schedule>>;
 
 /// The task that runs GC.
 pub struct GcWorker {
+    /// The interval and the life time, which can change online.
     pub schedule: SharedSchedule,
+    /// The cluster state, which has the safe points.
     pub cluster: Cluster,
+    /// The source of the current time.
     pub oracle: Arc<Oracle>,
+    /// Resolves the locks below a safe point before it advances.
     pub resolver: LockResolver,
+    /// Receives the outcome of each round.
     pub reports: GcReports,
+    /// The clock and the timer.
     pub runtime: Runtime,
 }
 

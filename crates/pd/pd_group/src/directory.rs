@@ -1,9 +1,9 @@
 //! The states of a metadata engine (empty, standalone PD, group member), and the conversion from
 //! standalone to member.
 //!
-//! A standalone PD keeps its keys under `pd/` (see `pd_etcd::meta_store`). A member keeps them as region
-//! data, behind the prefix `z`. A member stores its identity under `pd/cluster_id`, in a format
-//! version that a standalone PD rejects, because a standalone PD would not see the group's
+//! A standalone PD keeps its keys under `pd/` (see `pd_etcd::meta_store`). A member keeps them as
+//! region data, behind the prefix `z`. A member stores its identity under `pd/cluster_id`, in a
+//! format version that a standalone PD rejects, because a standalone PD would not see the group's
 //! committed state.
 //!
 //! Both copies can exist during the conversion. `pd/cluster_id` decides which one is valid, and it

@@ -2,8 +2,8 @@
 //!
 //! A member's metadata is copied to the standalone key space, and its whole Raft log is applied to
 //! the copy: any entry may have been acknowledged. One synced write then makes the copy valid,
-//! marks all former members as removed, and raises the ids and the TSO (`pd_core::recovery`). Until then
-//! the member is unchanged.
+//! marks all former members as removed, and raises the ids and the TSO (`pd_core::recovery`). Until
+//! then the member is unchanged.
 
 use std::path::Path;
 

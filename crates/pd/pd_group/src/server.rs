@@ -83,7 +83,6 @@ pub trait Host: Send + Sync {
 
 /// The further options of [`Server::open_with`].
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Startup {
     /// The URLs of the servers that form a new cluster, including this one. They found it once all
     /// of them respond, unless one belongs to a cluster already.

@@ -39,7 +39,6 @@ impl Verdict {
 
 /// A kind of problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Condition {
     /// The value of the `type` label of `pd_cluster_problems`.
     pub name: &'static str,

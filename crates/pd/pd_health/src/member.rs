@@ -5,7 +5,6 @@ use kvproto::pdpb::Member;
 
 /// The state of a PD member, as the leader has just found it.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct MemberHealth {
     /// The member's record.
     pub member: Member,

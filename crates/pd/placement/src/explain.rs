@@ -8,7 +8,6 @@ use crate::rule_checker::indirect_store;
 
 /// The peers of a region that serve one rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct RuleFit {
     /// The rule.
     pub rule: Rule,
@@ -24,7 +23,6 @@ pub struct RuleFit {
 
 /// How the peers of a region meet its rules.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Explanation {
     /// The rules, by priority.
     pub fits: Vec<RuleFit>,

@@ -43,7 +43,6 @@ pub struct RegionLoad {
 
 /// The input of the hot region scheduler.
 #[derive(Clone, PartialEq, Debug, Default)]
-#[non_exhaustive]
 pub struct HotRegions {
     /// The load of each hot region, by id.
     pub loads: BTreeMap<u64, RegionLoad>,

@@ -21,7 +21,6 @@ const MERGED_KEYS_MAX: u64 = 3_840_000;
 
 /// The settings of the merge checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MergeSettings {
     /// A larger region is not merged into another. 0 turns merges off.
     pub size_mib_max: u64,

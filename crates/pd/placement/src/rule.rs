@@ -47,7 +47,6 @@ pub struct LabelConstraint {
 
 /// A number of replicas with one role, on stores that meet all constraints.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Rule {
     /// The name in messages.
     pub name: String,
@@ -65,7 +64,6 @@ pub struct Rule {
 
 /// What the placement rules and the region labels of its range require of a region.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Policy {
     /// The rules, by priority. Without any, the replication settings apply.
     pub rules: Vec<Rule>,

@@ -22,7 +22,6 @@ use crate::regions::Regions;
 
 /// A replica of this store.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Replica {
     /// The region, as the replica knows it.
     pub region: Region,

@@ -14,7 +14,6 @@ use raftstore::{ApplyObserver, MergeHook, RegionHasher, StagedSsts};
 /// The defaults suit a small machine: the Raft thread writes its log and applies small batches
 /// itself, for as long as the disk is fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pools {
     /// The threads that write and sync the Raft log. With 0, the Raft threads do that. Default 0.
     pub log_writers: usize,
@@ -36,7 +35,6 @@ impl Default for Pools {
 }
 
 /// The options of [`RaftEngine::start_with`](crate::RaftEngine::start_with).
-#[non_exhaustive]
 pub struct Options<E: KvEngine> {
     /// The sizes of the thread pools.
     pub pools: Pools,

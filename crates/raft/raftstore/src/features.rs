@@ -21,7 +21,6 @@ const SEPARATOR: &str = "+raft.";
 
 /// A Raft command or message that stores of an earlier revision do not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Feature {
     /// A leader asks the follower before it generates a snapshot.
     SnapshotPrecheck,

@@ -7,7 +7,6 @@ use kvproto_messages::raft_cmdpb::RaftCmdRequest;
 
 /// A command that has taken effect in a region.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct AppliedCommand<'a> {
     /// The region metadata after the batch of entries that contains the command.
     pub region: &'a Region,

@@ -15,7 +15,7 @@ use crate::datum_flag::{
 };
 use crate::decimal::ShortLayout;
 use crate::field_type::tp;
-use crate::json::view::JsonRef;
+use crate::json::JsonRef;
 use crate::time::{Kind, Zone};
 use crate::{Column, Decimal, Error, EvalType, FieldType, Result, Time, Value};
 

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use codec::number::{encode_f64, encode_i64, encode_u64};
 
-use crate::json::view::JsonRef;
+use crate::json::JsonRef;
 use crate::{Collation, Column, Decimal, Duration, EvalType, Result, Time};
 
 /// A value of one of the [`EvalType`]s.

@@ -55,7 +55,6 @@ pub struct PowerLossPlan {
 
 /// Statistics of a power loss campaign that found no violation.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PowerLossReport {
     /// Power losses of one server while others kept running.
     pub of_one: u64,

@@ -40,7 +40,6 @@ const CALM: Duration = Duration::from_secs(2);
 
 /// What happens to the cluster in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum Scenario {
     /// Random faults are injected into a fixed set of stores.
     Faults,

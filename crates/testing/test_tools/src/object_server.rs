@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, Weak};
 
 /// A request that the server has received.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Request {
     /// The method, such as `PUT`.
     pub method: String,

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 
 /// What a test needs and this machine lacks.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Missing<'a> {
     /// The path of an outside program, in this environment variable.
     Variable(&'a str),

@@ -2,8 +2,8 @@
 //!
 //! A path exists if it is a file or directory of the tree, or the last components of one. A name
 //! exists if it occurs outside comments in a source file, a schema or a manifest. For
-//! `Type::member`, both names must occur in the same file. Spans that look like neither a name nor
-//! a path are not checked.
+//! a member, such as `Finding::new`, both names must occur in the same file. Spans that look like
+//! neither a name nor a path are not checked.
 
 mod external;
 

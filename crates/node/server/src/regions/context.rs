@@ -32,7 +32,8 @@ use store_tasks::RegionEvent;
 
 use super::addresses::PdAddressResolver;
 
-/// The resources that a node passes to the constructor of its [`NodeEngine`](store_tasks::NodeEngine).
+/// The resources that a node passes to the constructor of its
+/// [`NodeEngine`](store_tasks::NodeEngine).
 #[non_exhaustive]
 pub struct EngineContext<E> {
     /// The key-value engine that holds the data of all regions.

@@ -117,7 +117,7 @@ impl TestRegions {
 }
 
 impl Engine for TestRegions {
-    type Snap = LocalSnapshot<<MemEngine as KvEngine>::Snapshot>;
+    type Snap = RegionSnapshot<<MemEngine as KvEngine>::Snapshot>;
 
     fn async_snapshot(
         &self,

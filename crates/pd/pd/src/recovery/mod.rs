@@ -44,7 +44,6 @@ const ELECTION_MAX: Duration = Duration::from_secs(15);
 /// What a recovery would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Assessment {
     /// The stores that would be removed, with their addresses if PD knows them.
     pub failed_stores: BTreeMap<u64, String>,
@@ -63,7 +62,6 @@ pub struct Assessment {
 
 /// One stage of a recovery, in the format of PD's progress report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Stage {
     /// What the stage does. That of the last one starts with `Unsafe recovery Finished` or with
     /// `Unsafe recovery failed`.

@@ -33,7 +33,6 @@ const ZONES_MIN: usize = 3;
 /// The result of a health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,

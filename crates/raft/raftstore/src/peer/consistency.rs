@@ -23,7 +23,6 @@ const TIMEOUTS_MAX: usize = 12;
 
 /// The result of a consistency check.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ConsistencyReport {
     /// The index at which the replicas were compared.
     pub index: u64,

@@ -12,7 +12,6 @@ use super::RaftGroup;
 
 /// The state of a replica, from which PD plans a recovery.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ReplicaReport {
     /// The region as of the applied index. It has no peers if the replica has no data.
     pub region: Region,

@@ -55,7 +55,6 @@ pub struct MemberStatus {
 
 /// How far the replicas of a region are, as its leader tracks them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LeaderProgress {
     /// The region's id.
     pub region_id: u64,
@@ -67,7 +66,6 @@ pub struct LeaderProgress {
 
 /// How far one replica is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplicaProgress {
     /// The replica's store.
     pub store_id: u64,

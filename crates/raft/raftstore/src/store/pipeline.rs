@@ -31,7 +31,6 @@ pub struct Offload {
 }
 
 /// The work that a store passes to its caller.
-#[non_exhaustive]
 pub struct Work<E: KvEngine> {
     /// Log batches to write in this order.
     pub log_writes: Vec<LogWrite>,

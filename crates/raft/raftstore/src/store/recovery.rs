@@ -18,7 +18,6 @@ use crate::{Result, snapshot, states};
 
 /// One step of an unsafe recovery.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum RecoveryStep {
     /// Stops the peer of this region from taking part in Raft.
     Fence(u64),

@@ -27,7 +27,6 @@ pub(crate) use log_write::write_log;
 
 /// The kinds of tasks. Each kind should have its own thread, so that it delays no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TaskKind {
     /// Reads entries for a follower that catches up.
     Fetch,

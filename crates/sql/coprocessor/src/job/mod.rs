@@ -51,7 +51,6 @@ pub struct JobOptions {
 
 /// How the caller must scan the ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScanPlan {
     /// From the last key of the last range down.
     pub is_reversed: bool,

@@ -85,7 +85,6 @@ const FAULT_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The parameters of a campaign of the combined test.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct CombinedPlan {
     /// Each seed runs on a new cluster. It selects what runs, but not the thread schedule.
     pub seeds: Range<u64>,

@@ -52,7 +52,7 @@ struct SlowEngine {
 }
 
 impl Engine for SlowEngine {
-    type Snap = LocalSnapshot<engine_mem::MemSnapshot>;
+    type Snap = RegionSnapshot<engine_mem::MemSnapshot>;
 
     fn async_snapshot(
         &self,

@@ -195,12 +195,12 @@ pub(super) fn not_leader(region_id: u64) -> errorpb::Error {
 /// A snapshot of one of the regions.
 #[derive(Clone)]
 pub(super) struct RegionView {
-    inner: LocalSnapshot<MemSnapshot>,
+    inner: RegionSnapshot<MemSnapshot>,
     behaviour: Behaviour,
 }
 
 impl Snapshot for RegionView {
-    type Iter = <LocalSnapshot<MemSnapshot> as Snapshot>::Iter;
+    type Iter = <RegionSnapshot<MemSnapshot> as Snapshot>::Iter;
 
     fn get_with<R>(
         &self,
