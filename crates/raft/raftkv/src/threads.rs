@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::channel::{mpsc, oneshot};
 use kv::OnFatal;
-use runtime::{Runtime, panic_message};
+use runtime::{JoinHandle, Runtime, panic_message};
 
 /// Starts the threads of one store.
 #[derive(Clone)]
@@ -19,7 +19,11 @@ pub(crate) struct Threads {
 
 impl Threads {
     /// Runs `task` on a dedicated thread, and calls `on_fatal` if it panics.
-    pub(crate) fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(
+        &self,
+        name: &str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
         let (on_fatal, running) = (self.on_fatal.clone(), self.running.clone());
         let thread = name.to_owned();
         let guarded = async move {
@@ -31,7 +35,7 @@ impl Threads {
                 resume_unwind(panic);
             }
         };
-        drop(self.runtime.spawner.spawn_dedicated(name, guarded));
+        self.runtime.spawner.spawn_dedicated(name, guarded)
     }
 
     /// Starts `count` threads, each with its own queue. They stop when the result is dropped.
