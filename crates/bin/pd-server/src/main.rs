@@ -103,14 +103,6 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     let signals = register_without_loss(|| Signals::new([SIGINT, SIGTERM]))
         .context("cannot handle signals")?;
     let (report, events) = mpsc::channel();
-    let failed = report.clone();
-    let abort = Arc::clone(&pd_config.on_fatal);
-    pd_config.on_fatal = Arc::new(
-        move |reason| match reason.contains(pd_group::NOT_A_MEMBER) {
-            true => drop(failed.send(Err(reason.to_owned()))),
-            false => abort(reason),
-        },
-    );
 
     let directory = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
@@ -123,24 +115,25 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         directory.files.clone(),
     )?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
+
+    let folder = directory.path.join(data_dir::MEMBER);
+    let report_rejection = report.clone();
     let options = pd_group::Options {
-        config: pd_config,
         listen_peer_urls: settings.members.listen,
         join: settings.members.join,
-        engine: engine.clone(),
-        folder: directory.path.join(data_dir::MEMBER),
         members_max: settings.members.max,
-        replaces_lost: false,
+        initial_cluster: settings.members.initial,
+        waits_for_init: settings.members.waits_for_init,
+        force_new_cluster: settings.members.force_new_cluster,
+        settings: settings.first,
+        // A rejected member exits with an error, where a failed disk aborts the process.
+        on_rejected: Arc::new(move |reason| drop(report_rejection.send(Err(reason.to_owned())))),
+        ..pd_group::Options::new(pd_config, engine.clone(), folder, directory.files.clone())
     };
-    let mut startup = pd_group::Startup::default();
-    startup.initial_cluster = settings.members.initial;
-    startup.waits_for_init = settings.members.waits_for_init;
-    startup.force_new_cluster = settings.members.force_new_cluster;
-    startup.settings = settings.first;
-    startup.data_files = directory.files.clone();
+
     let has_started = Arc::new(AtomicBool::new(false));
     watch_signals(signals, Arc::clone(&has_started), report, &runtime);
-    let server = pd_group::Server::start_with(options, startup, &runtime)?;
+    let server = pd_group::Server::start(options, &runtime)?;
     has_started.store(true, Ordering::Relaxed);
 
     let signal = events.recv()?.map_err(anyhow::Error::msg)?;

@@ -32,8 +32,8 @@ pub struct Frontend {
     pub config: PdConfig,
     /// The gRPC threads.
     pub env: Arc<Environment>,
-    /// The other PD members, if any.
-    pub group: Option<Arc<dyn Group>>,
+    /// The group that this member leads. That of a standalone PD has one member.
+    pub group: Arc<dyn Group>,
     /// Additional gRPC services for the same port.
     pub more: Vec<grpcio::Service>,
 }

@@ -1,7 +1,7 @@
 //! PD without a port, called directly: for a whole cluster in one process or one thread.
 //!
 //! It serves store requests with the same code as the server. It does not run GC, which needs
-//! clients of the stores. [`Server`](crate::Server) adds the port and GC.
+//! clients of the stores. [`Frontend`](crate::Frontend) adds the APIs and GC.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -44,12 +44,6 @@ pub struct PdInstance {
     /// The tasks that write to the engine; `None` once a caller has waited for them.
     tasks: Mutex<Option<[JoinHandle<()>; 2]>>,
     stop: ShutdownTrigger,
-}
-
-/// Returns the timestamp above which `instance` allocates the next one.
-#[must_use]
-pub fn latest_timestamp(instance: &PdInstance) -> u64 {
-    instance.service.shared.oracle.latest()
 }
 
 impl PdInstance {
@@ -159,6 +153,11 @@ impl PdInstance {
     pub async fn timestamp(&self) -> Result<u64> {
         let granted = self.service.shared.oracle.timestamps(1).await?;
         Ok(granted.to_u64())
+    }
+
+    /// Returns the timestamp above which the next one is allocated.
+    pub fn latest_timestamp(&self) -> u64 {
+        self.service.shared.oracle.latest()
     }
 
     /// Allocates `count` ids and returns the last.

@@ -1,7 +1,4 @@
 //! Crate root: the modules and their exports. It holds no logic of its own.
-//!
-//! Items of the lower PD crates are re-exported by name, so that those which are public only for a
-//! sibling crate stay out of this API.
 #![doc = include_str!("../README.md")]
 
 mod access_control;
@@ -22,19 +19,16 @@ mod port;
 mod recipient;
 mod recovery;
 pub mod rpc_table;
-mod server;
 mod service;
 
 pub use config::{GC_TIME_MAX, GC_TIME_MIN, LogLevelHandler, PdConfig};
 pub use frontend::{Frontend, MESSAGE_BYTES_MAX, grpc_server, member_info};
 pub use http::{HttpRoute, ROUTES as HTTP_ROUTES, http_rules, local_routes, profile_route};
-pub use instance::{PdInstance, RegionHeartbeats, latest_timestamp};
+pub use instance::{PdInstance, RegionHeartbeats};
 pub use members::Group;
-pub use old_copy::{catch_up_with_stores, hold_health_checks};
 pub use online::OnlineSettings;
 pub use pd_etcd::{Error, FatalHandler, Result};
 pub use port::{Backend, Port};
 pub use recipient::guard_routes;
 pub use recovery::{Assessment, Stage};
-pub use server::Server;
 pub use service::Service;

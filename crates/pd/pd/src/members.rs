@@ -76,8 +76,6 @@ pub(crate) fn plan_leader_priority(
     documents::plan_put(etcd, priorities_key(cluster_id), &json!(priorities))
 }
 
-const ALONE: &str = "PD has only one member";
-
 impl Shared {
     /// Returns this member, which is the leader.
     pub(crate) fn member(&self) -> Result<&Member> {
@@ -89,7 +87,7 @@ impl Shared {
     /// one that it tries.
     pub(crate) fn members_for_clients(&self) -> Result<Vec<Member>> {
         let mut members = self.members()?;
-        if let Some((_, Some(group))) = self.member.get() {
+        if let Some(group) = self.group() {
             members.sort_by_cached_key(|it| group.is_silent(it.get_member_id()));
         }
         Ok(members)
@@ -98,10 +96,7 @@ impl Shared {
     /// Returns all members, always including this one.
     pub(crate) fn members(&self) -> Result<Vec<Member>> {
         let (member, group) = self.member.get().ok_or(Error::Stopped)?;
-        let mut members = match group {
-            Some(group) => group.members()?,
-            None => Vec::new(),
-        };
+        let mut members = group.members()?;
         if !members
             .iter()
             .any(|it| it.get_member_id() == member.get_member_id())
@@ -111,8 +106,10 @@ impl Shared {
         Ok(members)
     }
 
+    /// Returns the group. There is none until PD has a port.
     pub(crate) fn group(&self) -> Option<&dyn Group> {
-        self.member.get()?.1.as_deref()
+        let (_, group) = self.member.get()?;
+        Some(&**group)
     }
 
     /// Asks every member for its state. There is none until PD has a port.
@@ -120,10 +117,7 @@ impl Shared {
         let Some((own, group)) = self.member.get() else {
             return Vec::new();
         };
-        let mut members = match group {
-            Some(group) => group.probe().await,
-            None => vec![MemberHealth::new(own.clone())],
-        };
+        let mut members = group.probe().await;
 
         // A standalone PD does not probe itself.
         for health in &mut members {
@@ -150,24 +144,23 @@ impl Shared {
 
     /// See [`Group::remove`].
     pub(crate) async fn remove_member(&self, member_id: u64) -> Result<()> {
-        match self.member.get().ok_or(Error::Stopped)? {
-            (_, Some(group)) => group.remove(member_id).await,
-            (_, None) => Err(Error::Refused(ALONE.to_owned())),
-        }
+        let group = self.group().ok_or(Error::Stopped)?;
+        group.remove(member_id).await
     }
 
     /// See [`Group::hand_over`].
     pub(crate) async fn transfer_leader(&self, member_id: Option<u64>) -> Result<()> {
-        match self.member.get().ok_or(Error::Stopped)? {
-            (member, _) if member_id == Some(member.get_member_id()) => Ok(()),
-            (_, Some(group)) => group.hand_over(member_id).await,
-            (_, None) => Err(Error::Refused(ALONE.to_owned())),
+        let (member, group) = self.member.get().ok_or(Error::Stopped)?;
+        if member_id == Some(member.get_member_id()) {
+            return Ok(());
         }
+
+        group.hand_over(member_id).await
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
 
     use engine_mem::MemEngine;
@@ -187,7 +180,7 @@ mod tests {
         member
     }
 
-    struct GroupWithSilentMember;
+    pub(crate) struct GroupWithSilentMember;
 
     impl Group for GroupWithSilentMember {
         fn members(&self) -> Result<Vec<Member>> {
@@ -214,7 +207,7 @@ mod tests {
         let pd = PdInstance::start(&config, MemEngine::new(), &stepper.runtime()).unwrap();
 
         let group: Arc<dyn Group> = Arc::new(GroupWithSilentMember);
-        pd.service.set_member(member(LEADER_ID), Some(group));
+        pd.service.set_member(member(LEADER_ID), group);
 
         let members = pd.service.shared.members_for_clients().unwrap();
         assert_eq!(members, [LEADER_ID, FOLLOWER_ID, SILENT_ID].map(member));

@@ -25,51 +25,54 @@ const LOGICAL_BITS: u32 = 18;
 /// A store that hangs delays the start of PD by this much.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delays the health checks while the result lives. Their probes raise the floors of the stores.
-pub async fn hold_health_checks(instance: &PdInstance) -> impl Send {
-    instance.service.shared.monitor.start_gate.lock().await
-}
-
-/// Continues above the floors of all stores that respond. The instance's frontend must be open.
-pub async fn catch_up_with_stores(instance: &PdInstance) {
-    let shared = &*instance.service.shared;
-    let control = shared.grpc_control.get().expect("the frontend is open");
-
-    let mut stores = instance.stores();
-    stores.retain(|store| !is_gone(store) && StoreProfile::of(store).is_some());
-
-    let calls = stores
-        .iter()
-        .map(|store| floors::of_store(control, store, STORE_TIMEOUT));
-    let responses = join_all(Vec::from_iter(calls)).await;
-
-    let pauses = shared.oracle.pauses();
-    let has_forgotten = responses
-        .iter()
-        .flatten()
-        .any(|floors| pauses.is_forgotten(floors.tso_ms));
-
-    for (store, response) in stores.iter().zip(responses) {
-        let store_id = store.get_id();
-
-        match response {
-            Ok(floors) => check_floors(shared, store_id, floors).await,
-            // That is usual while the whole cluster starts.
-            Err(error) => tracing::info!(
-                store_id,
-                %error,
-                "store has not reported its ids and timestamps: PD checks them at its first heartbeat"
-            ),
-        }
+impl PdInstance {
+    /// Delays the health checks while the result lives. Their probes raise the floors of the
+    /// stores.
+    pub async fn hold_health_checks(&self) -> impl Send {
+        self.service.shared.monitor.start_gate.lock().await
     }
 
-    // A store that is not running does the same at its start.
-    if has_forgotten {
-        match record_gap(shared).await {
-            Ok(()) => {
-                tracing::warn!("PD's data is an old copy: watches from before now get a reset")
+    /// Continues above the floors of all stores that respond. The frontend must be open.
+    pub async fn catch_up_with_stores(&self) {
+        let shared = &*self.service.shared;
+        let control = shared.grpc_control.get().expect("the frontend is open");
+
+        let mut stores = self.stores();
+        stores.retain(|store| !is_gone(store) && StoreProfile::of(store).is_some());
+
+        let calls = stores
+            .iter()
+            .map(|store| floors::of_store(control, store, STORE_TIMEOUT));
+        let responses = join_all(Vec::from_iter(calls)).await;
+
+        let pauses = shared.oracle.pauses();
+        let has_forgotten = responses
+            .iter()
+            .flatten()
+            .any(|floors| pauses.is_forgotten(floors.tso_ms));
+
+        for (store, response) in stores.iter().zip(responses) {
+            let store_id = store.get_id();
+
+            match response {
+                Ok(floors) => check_floors(shared, store_id, floors).await,
+                // That is usual while the whole cluster starts.
+                Err(error) => tracing::info!(
+                    store_id,
+                    %error,
+                    "store has not reported its ids and timestamps: PD checks them at its first heartbeat"
+                ),
             }
-            Err(error) => tracing::error!(%error, "failed to reset the watches of an old copy"),
+        }
+
+        // A store that is not running does the same at its start.
+        if has_forgotten {
+            match record_gap(shared).await {
+                Ok(()) => {
+                    tracing::warn!("PD's data is an old copy: watches from before now get a reset")
+                }
+                Err(error) => tracing::error!(%error, "failed to reset the watches of an old copy"),
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use pd_gc::{Schedule, SharedSchedule};
 use crate::config::PdConfig;
 
 /// A handle for changing settings at run time. Clones share it. See
-/// [`Server::online_settings`](crate::Server::online_settings).
+/// [`PdInstance::online_settings`](crate::PdInstance::online_settings).
 #[derive(Clone)]
 pub struct OnlineSettings {
     schedule: SharedSchedule,

@@ -197,3 +197,30 @@ fn advertised(config: &PdConfig, bound: &[HostPort]) -> Vec<String> {
     })
     .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bound() -> [HostPort; 2] {
+        [("0.0.0.0".to_owned(), 4001), ("127.0.0.1".to_owned(), 4002)]
+    }
+
+    #[test]
+    fn wildcard_is_not_advertised() {
+        assert_eq!(
+            advertised(&PdConfig::default(), &bound()),
+            ["http://127.0.0.1:4001", "http://127.0.0.1:4002"]
+        );
+    }
+
+    #[test]
+    fn advertised_port_0_is_the_bound_port() {
+        let config = PdConfig {
+            advertise_client_urls: vec!["http://pd.example:0".to_owned()],
+            ..PdConfig::default()
+        };
+
+        assert_eq!(advertised(&config, &bound()), ["http://pd.example:4001"]);
+    }
+}

@@ -25,6 +25,9 @@ pub enum Error {
         /// The transport's error.
         detail: String,
     },
+    /// The PD group has removed or rejected this server.
+    #[error("this PD cannot be a member: {0}")]
+    NotAMember(String),
     /// The metadata store failed.
     #[error("metadata store: {0}")]
     Store(#[from] engine_traits::Error),

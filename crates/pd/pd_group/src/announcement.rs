@@ -28,21 +28,20 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a member keeps announcing itself to the followers after the leader has registered it.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the cluster id and the members of the PD group at `urls`. Retries for up to
-/// [`DISCOVERY_TIMEOUT`] until one of them responds.
+/// Returns the cluster id of the PD group at `urls`. Retries for up to [`DISCOVERY_TIMEOUT`] until
+/// one of them responds.
 pub(crate) async fn find_cluster(
     urls: &[String],
     channels: &Channels,
     timer: &Timer,
-) -> pd::Result<(u64, Vec<pdpb::Member>)> {
+) -> pd::Result<u64> {
     let mut why = String::new();
     let polling = async {
         loop {
             for url in urls {
                 match channels.members(url).await {
-                    Ok(mut known) if known.get_header().get_cluster_id() != 0 => {
-                        let cluster_id = known.get_header().get_cluster_id();
-                        return (cluster_id, known.take_members().into());
+                    Ok(known) if known.get_header().get_cluster_id() != 0 => {
+                        return known.get_header().get_cluster_id();
                     }
                     Ok(_) => "the response has no cluster id".clone_into(&mut why),
                     Err(error) => why = error.to_string(),

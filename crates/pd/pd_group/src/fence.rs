@@ -124,7 +124,7 @@ pub(crate) fn check_token(store: &dyn MetaStore, expected: u64) -> Result<()> {
 /// Nothing is queued: a request that waited for an election could stop PD long after its caller has
 /// given up.
 #[derive(Clone, Default)]
-pub(crate) struct FenceRequests {
+pub struct FenceRequests {
     waiting_writer: Arc<Mutex<Option<oneshot::Sender<FenceRequest>>>>,
 }
 

@@ -29,11 +29,11 @@ mod transfer_api;
 mod transport;
 mod watchdog;
 
-pub use member::{ELECTION_TIMEOUT, Member, Start, bootstrap};
+pub use fence::FenceRequests;
+pub use member::{ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start, bootstrap};
 pub use member_dir::{check_metadata_exists, verify_member_log};
-pub use removed::others_if_removed;
-pub use server::{Host, MEMBERS, MEMBERS_MAX, NOT_A_MEMBER, Options, Server, Startup, members_at};
-pub use settings::{OnlineSettings, latest_timestamp};
+pub use server::{Host, MEMBERS, MEMBERS_MAX, Options, Server};
+pub use settings::OnlineSettings;
 
 /// Converts a raftstore error to a PD error.
 fn from_raft_error(error: raftstore::Error) -> pd::Error {

@@ -18,7 +18,7 @@ use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use pd::{PdConfig, PdInstance};
 use raft_log_engine::RaftLog;
 use raftkv::{Inbox, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
-use raftstore::{Config, Event, SnapshotFiles, states};
+use raftstore::{Config, Event, SnapshotFiles, old_copy, states};
 use runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use tokio::sync::watch;
 
@@ -56,7 +56,24 @@ pub struct Start<E, L> {
     /// The PD configuration. Its `on_fatal` is called after a disk failure; the process must then
     /// exit.
     pub config: PdConfig,
+    /// Opens the files of snapshots.
+    pub data_files: DataFiles,
+    /// Called when the Raft peer is quarantined.
+    pub on_quarantine: QuarantineHandler,
+    /// The operator's requests to set or lift the fence, which the leader applies.
+    pub fence_requests: FenceRequests,
 }
+
+/// Why a member's Raft peer takes no further part in its group.
+pub struct Quarantine {
+    /// The description of the corruption.
+    pub reason: String,
+    /// Whether the leader lacks entries that this member has committed.
+    pub has_lost_writes: bool,
+}
+
+/// Receives the [`Quarantine`] of a member's Raft peer.
+pub type QuarantineHandler = Arc<dyn Fn(Quarantine) + Send + Sync>;
 
 /// A member of the PD group. It holds a replica of the metadata and runs PD while it is the leader.
 /// Dropping it stops it.
@@ -122,28 +139,8 @@ impl<E: KvEngine> Member<E> {
     ///
     /// Passes on the errors of [`RaftEngine::start`].
     pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
-        let on_corrupt = start.config.on_fatal.clone();
-        let fence_requests = FenceRequests::default();
-
-        Member::start_with(
-            start,
-            DataFiles::default(),
-            on_corrupt,
-            fence_requests,
-            runtime,
-        )
-    }
-
-    /// Like [`Member::start`], but reports the quarantine of the Raft peer to `on_corrupt`.
-    pub(crate) fn start_with<L: RaftLog>(
-        start: Start<E, L>,
-        data_files: DataFiles,
-        on_corrupt: pd::FatalHandler,
-        fence_requests: FenceRequests,
-        runtime: &Runtime,
-    ) -> raftstore::Result<Self> {
         let mut options = raftkv::Options::default();
-        options.data_files = Some(data_files);
+        options.data_files = Some(start.data_files);
 
         let (led, roles) = watch::channel(None);
         let engine = RaftEngine::start_with(
@@ -161,7 +158,7 @@ impl<E: KvEngine> Member<E> {
                 transport: Arc::new(ObservedTransport {
                     transport: start.transport,
                     led,
-                    on_corrupt,
+                    on_quarantine: start.on_quarantine,
                 }),
                 split_ids: Arc::new(NoSplits),
                 split: SplitConfig {
@@ -184,7 +181,7 @@ impl<E: KvEngine> Member<E> {
             runtime: runtime.clone(),
             roles,
             instance,
-            fence_requests,
+            fence_requests: start.fence_requests,
         };
         drop(runtime.spawner.spawn(lead.run(stopped)));
         Ok(Member {
@@ -325,7 +322,7 @@ impl<E: KvEngine> LeaderTask<E> {
 struct ObservedTransport {
     transport: Arc<dyn Transport>,
     led: watch::Sender<Option<NonZeroU64>>,
-    on_corrupt: pd::FatalHandler,
+    on_quarantine: QuarantineHandler,
 }
 
 impl Transport for ObservedTransport {
@@ -343,7 +340,10 @@ impl Transport for ObservedTransport {
                 let term = NonZeroU64::new(*term).filter(|_| *leads);
                 self.led.send_replace(term);
             }
-            Event::Corrupt { what, .. } => (self.on_corrupt)(&format!("metadata: {what}")),
+            Event::Corrupt { what, .. } => (self.on_quarantine)(Quarantine {
+                reason: format!("metadata: {what}"),
+                has_lost_writes: what.contains(old_copy::LOST_WRITES),
+            }),
             _ => {}
         }
         self.transport.observe(event);

@@ -30,6 +30,7 @@ use crate::channels::address;
 use crate::contacts::Contacts;
 use crate::directory::Identity;
 use crate::hello::Hello;
+use crate::member::Quarantine;
 use crate::metadata::REGION;
 use crate::running::Local;
 use crate::{fence, local_api, member, records};
@@ -76,8 +77,8 @@ pub(crate) struct Roster<E: KvEngine> {
 pub(crate) enum Damage {
     /// Another member knows a newer state of this server's data directory.
     OldCopy,
-    /// The Raft peer is quarantined, for this reason.
-    Corrupt(String),
+    /// The Raft peer is quarantined.
+    Corrupt(Quarantine),
 }
 
 /// What a member has said about itself. It holds until the member's record changes.

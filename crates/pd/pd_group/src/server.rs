@@ -10,14 +10,11 @@ use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use grpcio::{EnvBuilder, Environment};
-use kvproto::{metapb, pdpb};
-use pd::{Error, PdConfig, Result};
+use kvproto::metapb;
+use pd::{Error, FatalHandler, PdConfig, Result};
 use pd_scheduler::FileSettings;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
-use security::Security;
 
-use crate::announcement::find_cluster;
-use crate::channels::Channels;
 use crate::running::{Local, Running, Started};
 use crate::settings::OnlineSettings;
 
@@ -25,9 +22,6 @@ use crate::settings::OnlineSettings;
 pub const MEMBERS: usize = 3;
 /// The maximum group size. More members would make each write wait for more disks.
 pub const MEMBERS_MAX: usize = 5;
-
-/// Part of the reason that `on_fatal` gets when the group has removed or rejected a running member.
-pub const NOT_A_MEMBER: &str = "this PD cannot be a member";
 
 /// The options of a PD [`Server`].
 pub struct Options<E> {
@@ -37,7 +31,7 @@ pub struct Options<E> {
     /// The URLs to listen on for other members. The port is opened once there are other members.
     pub listen_peer_urls: Vec<String>,
     /// URLs of members to join, which need not run yet. If they include this server's own, they are
-    /// an initial cluster: see [`Startup::initial_cluster`].
+    /// an initial cluster: see [`initial_cluster`](Self::initial_cluster).
     pub join: Vec<String>,
     /// The engine that holds the metadata.
     pub engine: E,
@@ -49,6 +43,48 @@ pub struct Options<E> {
     /// Whether this member, while it is the leader, removes members that have been down for
     /// `max-store-down-time`. Otherwise members are only removed manually.
     pub replaces_lost: bool,
+    /// The URLs of the servers that form a new cluster, including this one. They found it once all
+    /// of them respond, unless one belongs to a cluster already.
+    pub initial_cluster: Vec<String>,
+    /// Whether the servers of `initial_cluster` found it only after `tikv-ctl init`.
+    pub waits_for_init: bool,
+    /// Whether to continue the cluster as its only member, after the quorum is lost for good.
+    pub force_new_cluster: bool,
+    /// The first settings of a new cluster.
+    pub settings: FileSettings,
+    /// The server that embeds this one.
+    pub host: Option<Arc<dyn Host>>,
+    /// Whether an embedded server leaves its client port closed until it becomes a member.
+    pub defers_port: bool,
+    /// Opens the files of the Raft log and of snapshots.
+    pub data_files: DataFiles,
+    /// Called with the reason when the group removes or rejects a running server that has no
+    /// [`Host`]. The server has stopped by then.
+    pub on_rejected: FatalHandler,
+}
+
+impl<E> Options<E> {
+    /// Returns the options of a standalone PD without a [`Host`] or a peer port. It reports a
+    /// rejection to `config.on_fatal`.
+    pub fn new(config: PdConfig, engine: E, folder: PathBuf, data_files: DataFiles) -> Self {
+        Options {
+            on_rejected: config.on_fatal.clone(),
+            config,
+            listen_peer_urls: Vec::new(),
+            join: Vec::new(),
+            engine,
+            folder,
+            members_max: MEMBERS,
+            replaces_lost: false,
+            initial_cluster: Vec::new(),
+            waits_for_init: false,
+            force_new_cluster: false,
+            settings: FileSettings::default(),
+            host: None,
+            defers_port: false,
+            data_files,
+        }
+    }
 }
 
 /// The server of a store that embeds a PD [`Server`].
@@ -68,37 +104,13 @@ pub trait Host: Send + Sync {
 
     /// Returns the highest known generation of each store's data directory, by store id. A
     /// generation is a counter that only the restore of an old copy lowers.
-    fn generations(&self) -> BTreeMap<u64, u64> {
-        BTreeMap::new()
-    }
+    fn generations(&self) -> BTreeMap<u64, u64>;
 
     /// Records a generation that another member knows.
-    fn record_generation(&self, _store_id: u64, _generation: u64) {}
+    fn record_generation(&self, store_id: u64, generation: u64);
 
     /// Returns whether a recorded generation shows that the starting server has an old copy.
-    fn is_old_copy(&self) -> bool {
-        false
-    }
-}
-
-/// The further options of [`Server::open_with`].
-#[derive(Clone, Default)]
-pub struct Startup {
-    /// The URLs of the servers that form a new cluster, including this one. They found it once all
-    /// of them respond, unless one belongs to a cluster already.
-    pub initial_cluster: Vec<String>,
-    /// Whether the servers of `initial_cluster` found it only after `tikv-ctl init`.
-    pub waits_for_init: bool,
-    /// Whether to continue the cluster as its only member, after the quorum is lost for good.
-    pub force_new_cluster: bool,
-    /// The first settings of a new cluster.
-    pub settings: FileSettings,
-    /// The server that embeds this one.
-    pub host: Option<Arc<dyn Host>>,
-    /// Whether an embedded server leaves its client port closed until it becomes a member.
-    pub defers_port: bool,
-    /// Opens the files of the Raft log and of snapshots.
-    pub data_files: DataFiles,
+    fn is_old_copy(&self) -> bool;
 }
 
 /// A PD server. It runs standalone until another server joins, and as a member of a Raft group from
@@ -119,64 +131,34 @@ impl Server {
     ///
     /// Fails in the same cases as [`open`](Self::open).
     pub fn start<E: KvEngine>(options: Options<E>, runtime: &Runtime) -> Result<Server> {
-        Server::start_with(options, Startup::default(), runtime)
-    }
-
-    /// Like [`start`](Self::start), with further options.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`open_with`](Self::open_with).
-    pub fn start_with<E: KvEngine>(
-        options: Options<E>,
-        startup: Startup,
-        runtime: &Runtime,
-    ) -> Result<Server> {
         options.config.validate()?;
         let threads = EnvBuilder::new()
             .cq_count(options.config.grpc_threads)
             .name_prefix("pd-grpc")
             .build();
-        block_on(Server::open_with(
-            options,
-            startup,
-            runtime,
-            Arc::new(threads),
-        ))
+
+        block_on(Server::open(options, runtime, Arc::new(threads)))
     }
 
     /// Starts the server in the role that the metadata records. On completion the client port is
     /// serving, and a joining member has all metadata. It waits for other members without a limit.
+    /// An embedded server joins no group before [`join_if_wanted`](Self::join_if_wanted).
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, a port or the storage cannot be opened, the group
-    /// rejects this member, or the metadata is a copy of a running member's.
+    /// - The configuration is invalid, or a port or the storage cannot be opened.
+    /// - The group rejects this member, or belongs to another cluster than the host.
+    /// - The metadata is a copy of a running member's.
+    /// - A new cluster is to be forced while the old one has a quorum.
     pub async fn open<E: KvEngine>(
         options: Options<E>,
-        runtime: &Runtime,
-        env: Arc<Environment>,
-    ) -> Result<Server> {
-        Server::open_with(options, Startup::default(), runtime, env).await
-    }
-
-    /// Like [`open`](Self::open), with further options. An embedded server joins no group before
-    /// [`join_if_wanted`](Self::join_if_wanted).
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`open`](Self::open), if the other servers belong to another
-    /// cluster than the host, and if a new cluster is to be forced while the old one has a quorum.
-    pub async fn open_with<E: KvEngine>(
-        options: Options<E>,
-        startup: Startup,
         runtime: &Runtime,
         env: Arc<Environment>,
     ) -> Result<Server> {
         options.config.validate()?;
         let (stop, stopped) = shutdown_pair();
         let (report, started) = oneshot::channel();
-        let running = Running::new(options, startup, env, runtime, (stopped, report));
+        let running = Running::new(options, env, runtime, stopped, report);
         let (local, settings) = (Arc::clone(&running.local), running.settings.clone());
         // A dedicated thread, because opening the storage blocks on disk IO.
         let running = runtime.spawner.spawn_dedicated("pd-member", running.run());
@@ -258,20 +240,4 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.shutdown();
     }
-}
-
-/// Returns the members of the PD group at `urls`.
-///
-/// # Errors
-///
-/// Fails if no member responds within 60 s.
-pub async fn members_at(
-    urls: &[String],
-    security: Security,
-    env: &Arc<Environment>,
-    runtime: &Runtime,
-) -> Result<Vec<pdpb::Member>> {
-    let channels = Channels::new(env, security);
-    let (_, members) = find_cluster(urls, &channels, &runtime.timer).await?;
-    Ok(members)
 }

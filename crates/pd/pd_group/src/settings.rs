@@ -53,6 +53,14 @@ impl OnlineSettings {
         state.apply();
     }
 
+    /// Returns the latest timestamp of the instance that serves here. It may have lost the
+    /// leadership: its successor continues above all of its timestamps.
+    #[must_use]
+    pub fn latest_timestamp(&self) -> Option<u64> {
+        let instance = self.state.lock().instance.upgrade()?;
+        Some(instance.latest_timestamp())
+    }
+
     /// Makes `instance` the current PD instance and applies the settings to it.
     pub(crate) fn set_instance(&self, instance: &Arc<PdInstance>) {
         let mut state = self.state.lock();
@@ -64,12 +72,4 @@ impl OnlineSettings {
         let instance = self.state.lock().instance.upgrade();
         instance.is_some_and(|instance| instance.needs_split(region))
     }
-}
-
-/// Returns the latest timestamp of the instance that serves here. It may have lost the leadership:
-/// its successor continues above all of its timestamps.
-#[must_use]
-pub fn latest_timestamp(handle: &OnlineSettings) -> Option<u64> {
-    let instance = handle.state.lock().instance.upgrade()?;
-    Some(pd::latest_timestamp(&instance))
 }

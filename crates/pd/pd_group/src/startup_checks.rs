@@ -70,7 +70,7 @@ pub(crate) async fn warn_if_other_cluster(
     channels: Arc<Channels>,
     timer: Timer,
 ) {
-    if let Ok((theirs, _)) = find_cluster(&join, &channels, &timer).await
+    if let Ok(theirs) = find_cluster(&join, &channels, &timer).await
         && theirs != ours
     {
         tracing::warn!(

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
-use pd::{PdConfig, PdInstance};
-use pd_group::{ELECTION_TIMEOUT, Member, Start, bootstrap};
+use pd::{FatalHandler, PdConfig, PdInstance};
+use pd_group::{ELECTION_TIMEOUT, FenceRequests, Member, Start, bootstrap};
 use raft_log_engine::MemoryLog;
 use raftkv::{Inbox, Transport};
 use raftstore::SnapshotFiles;
@@ -162,7 +163,16 @@ impl Group {
         let process = self.stepper.process(faster);
         let (runtime, inbox) = (process.runtime(), Inbox::new(64 << 20));
         let alive = Arc::new(AtomicBool::new(true));
+
+        // The remaining tasks of a crashed member may fail, because its directory is gone.
         let is_alive = alive.clone();
+        let on_fatal: FatalHandler = Arc::new(move |reason| {
+            assert!(
+                !is_alive.load(Ordering::Relaxed),
+                "fatal error in a PD member: {reason}"
+            );
+        });
+
         let start = Start {
             id,
             engine: disks.engine.clone(),
@@ -177,15 +187,12 @@ impl Group {
             snapshots: disks.snapshots.path().to_owned(),
             election_timeout: ELECTION_TIMEOUT,
             config: PdConfig {
-                // The remaining tasks of a crashed member may fail, because its directory is gone.
-                on_fatal: Arc::new(move |reason| {
-                    assert!(
-                        !is_alive.load(Ordering::Relaxed),
-                        "fatal error in a PD member: {reason}"
-                    )
-                }),
+                on_fatal: on_fatal.clone(),
                 ..self.config.clone()
             },
+            data_files: DataFiles::default(),
+            on_quarantine: Arc::new(move |quarantine| on_fatal(&quarantine.reason)),
+            fence_requests: FenceRequests::default(),
         };
         let started = Running {
             member: Arc::new(Member::start(start, &runtime).unwrap()),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::Peekable as _;
 use futures::executor::block_on;
@@ -9,13 +10,15 @@ use grpcio::Environment;
 use pd_client::RpcClient;
 use runtime::Runtime;
 use security::Security;
+use tempfile::TempDir;
 
 use super::*;
 
 struct Cluster {
     client: RpcClient,
-    server: pd::Server,
+    server: pd_group::Server,
     runtime: Runtime,
+    _pd_dir: TempDir,
 }
 
 impl Cluster {
@@ -25,8 +28,13 @@ impl Cluster {
             client_urls: vec!["127.0.0.1:0".to_owned()],
             ..pd::PdConfig::default()
         };
-        let server = pd::Server::start(config, MemEngine::new(), &runtime).unwrap();
-        let config = pd_client::Config::new(server.client_urls());
+        let pd_dir = tempfile::tempdir().unwrap();
+        let folder = pd_dir.path().join("member");
+        let options =
+            pd_group::Options::new(config, MemEngine::new(), folder, DataFiles::default());
+        let server = pd_group::Server::start(options, &runtime).unwrap();
+
+        let config = pd_client::Config::new(server.client_urls().to_vec());
         let env = Arc::new(Environment::new(1));
         let client = block_on(RpcClient::connect(
             config,
@@ -39,6 +47,7 @@ impl Cluster {
             client,
             server,
             runtime,
+            _pd_dir: pd_dir,
         }
     }
 

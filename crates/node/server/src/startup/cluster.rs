@@ -42,9 +42,7 @@ impl Pd {
     pub(super) fn local_tso(&self) -> Option<LocalTso> {
         let handle = self.embedded.as_ref()?.online_settings();
 
-        Some(Box::new(move || {
-            pd_group::latest_timestamp(&handle).map(Into::into)
-        }))
+        Some(Box::new(move || handle.latest_timestamp().map(Into::into)))
     }
 }
 

@@ -20,18 +20,6 @@ impl EmbeddedPd<'_> {
         let config = &self.startup.config.pd;
         let embedded = &config.embedded;
 
-        let mut founding = pd_group::Startup::default();
-        founding.initial_cluster = config
-            .initial_members()
-            .map(|(_, it)| self.url(it))
-            .collect();
-        founding.waits_for_init = self.startup.config.extra.server.wait_for_init;
-        founding.force_new_cluster = embedded.force_new_cluster;
-        founding.settings = self.startup.config.initial_pd_settings();
-        founding.data_files = self.startup.data_files();
-        founding.host = Some(node.cluster_file.clone());
-        // Further servers of one machine need no addresses of their own for a PD that never runs.
-        founding.defers_port = embedded.addr == EmbeddedPdConfig::default().addr;
         // `pd` reports only "cannot bind"; reserving the address first yields the OS error.
         let reserved = Reservation::new("pd.embedded.addr", &embedded.addr);
         let is_alone = config.join.is_empty() && config.initial_cluster.is_empty();
@@ -50,40 +38,46 @@ impl EmbeddedPd<'_> {
             Err(_) => (embedded.addr.clone(), advertised.to_owned()),
         };
         let advertised_peer = Some(&embedded.advertise_peer_addr).filter(|addr| !addr.is_empty());
+        let pd_config = pd::PdConfig {
+            name: self.name(&advertised),
+            client_urls: vec![listen],
+            advertise_client_urls: vec![advertised],
+            peer_urls: advertised_peer
+                .map(|addr| self.url(addr))
+                .into_iter()
+                .collect(),
+            version: crate::COMPATIBLE_VERSION.to_owned(),
+            git_hash: diagnostics::REVISION.to_owned(),
+            gc_life_time: embedded.gc_life_time.0,
+            gc_run_interval: embedded.gc_run_interval.0,
+            gc_reclaim: embedded.gc_reclaim,
+            separate_keyspaces: embedded.separate_keyspaces,
+            etcd: embedded.etcd.limits(),
+            security: node.security.clone(),
+            on_fatal: self.startup.on_fatal.clone(),
+            ..pd::PdConfig::default()
+        };
+
+        let folder = node.data_dir.pd_member();
+        let initial_members = config.initial_members();
         let options = pd_group::Options {
-            config: pd::PdConfig {
-                name: self.name(&advertised),
-                client_urls: vec![listen],
-                advertise_client_urls: vec![advertised],
-                peer_urls: advertised_peer
-                    .map(|addr| self.url(addr))
-                    .into_iter()
-                    .collect(),
-                version: crate::COMPATIBLE_VERSION.to_owned(),
-                git_hash: diagnostics::REVISION.to_owned(),
-                gc_life_time: embedded.gc_life_time.0,
-                gc_run_interval: embedded.gc_run_interval.0,
-                gc_reclaim: embedded.gc_reclaim,
-                separate_keyspaces: embedded.separate_keyspaces,
-                etcd: embedded.etcd.limits(),
-                security: node.security.clone(),
-                on_fatal: self.startup.on_fatal.clone(),
-                ..pd::PdConfig::default()
-            },
             listen_peer_urls: vec![self.url(&embedded.peer_addr)],
             join: config.join.iter().map(|addr| self.url(addr)).collect(),
-            engine,
-            folder: node.data_dir.pd_member(),
             members_max: embedded.max_members,
             replaces_lost: true,
+            initial_cluster: initial_members.map(|(_, addr)| self.url(addr)).collect(),
+            waits_for_init: self.startup.config.extra.server.wait_for_init,
+            force_new_cluster: embedded.force_new_cluster,
+            settings: self.startup.config.initial_pd_settings(),
+            host: Some(node.cluster_file.clone()),
+            // Further servers of one machine need no addresses of their own for a PD that never
+            // runs.
+            defers_port: embedded.addr == EmbeddedPdConfig::default().addr,
+            ..pd_group::Options::new(pd_config, engine, folder, self.startup.data_files())
         };
-        let opened = pd_group::Server::open_with(
-            options,
-            founding,
-            &node.runtime,
-            self.startup.threads.env(),
-        )
-        .await;
+
+        let env = self.startup.threads.env();
+        let opened = pd_group::Server::open(options, &node.runtime, env).await;
         let server = opened.map_err(|error| match reserved {
             Err(unbound) if !matches!(error, pd::Error::Refused(_)) => unbound,
             _ => Error::EmbeddedPd(error.to_string()),

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use futures::executor::block_on;
 use futures::future::{join_all, join3};
@@ -19,6 +20,7 @@ use runtime::Runtime;
 use security::Security;
 use server::config::Config;
 use server::{Node, NodeBuilder};
+use tempfile::TempDir;
 use test_tools::tier::time_limit;
 
 use crate::fixture::{client, config, context, get, http_get, http_request, put, stop};
@@ -156,10 +158,11 @@ struct Cluster {
     runtime: Runtime,
     pd: RpcClient,
     nodes: Vec<Option<Node>>,
+    _pd_dir: TempDir,
 }
 
 impl Cluster {
-    fn end(self, pd_server: pd::Server) {
+    fn end(self, pd_server: pd_group::Server) {
         self.nodes.into_iter().flatten().for_each(stop);
         self.pd.close();
         pd_server.shutdown();
@@ -235,16 +238,21 @@ impl Cluster {
 }
 
 /// Starts a PD and returns it with a cluster that has no nodes yet.
-fn start_pd() -> (pd::Server, Cluster) {
+fn start_pd() -> (pd_group::Server, Cluster) {
     let runtime = Runtime::system("replicated-test", 1).unwrap();
     let one_region = pd::PdConfig {
         client_urls: vec!["127.0.0.1:0".to_owned()],
         separate_keyspaces: false,
         ..pd::PdConfig::default()
     };
-    let pd_server = pd::Server::start(one_region, MemEngine::new(), &runtime).unwrap();
+    let pd_dir = tempfile::tempdir().unwrap();
+    let folder = pd_dir.path().join("member");
+    let options =
+        pd_group::Options::new(one_region, MemEngine::new(), folder, DataFiles::default());
+    let pd_server = pd_group::Server::start(options, &runtime).unwrap();
+
     let env = Arc::new(Environment::new(1));
-    let endpoints = pd_server.client_urls();
+    let endpoints = pd_server.client_urls().to_vec();
     let connecting = RpcClient::connect(
         pd_client::Config::new(endpoints),
         Security::disabled(),
@@ -255,6 +263,7 @@ fn start_pd() -> (pd::Server, Cluster) {
         runtime: runtime.clone(),
         pd: block_on(connecting).unwrap(),
         nodes: Vec::new(),
+        _pd_dir: pd_dir,
     };
     (pd_server, cluster)
 }
@@ -262,7 +271,7 @@ fn start_pd() -> (pd::Server, Cluster) {
 #[test]
 fn three_nodes_keep_three_replicas_and_lose_one_of_them() {
     let (pd_server, mut cluster) = start_pd();
-    let endpoints = pd_server.client_urls();
+    let endpoints = pd_server.client_urls().to_vec();
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     for dir in &dirs {
         let mut config = quick(dir.path());
@@ -302,7 +311,7 @@ fn writes_in_flight_fail_as_unavailable_when_the_quorum_is_lost() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     for dir in &dirs {
         let mut config = quick(dir.path());
-        config.pd.endpoints = pd_server.client_urls();
+        config.pd.endpoints = pd_server.client_urls().to_vec();
         config.raftstore.raft_base_tick_interval = ReadableDuration::millis(500);
         config.raftstore.store_liveness_timeout = ReadableDuration::secs(1);
         cluster.nodes.push(Some(Node::start(config).unwrap()));
@@ -367,7 +376,7 @@ fn a_split_leaves_no_key_without_a_region() {
     let (pd_server, mut cluster) = start_pd();
     let dir = tempfile::tempdir().unwrap();
     let mut config = quick(dir.path());
-    config.pd.endpoints = pd_server.client_urls();
+    config.pd.endpoints = pd_server.client_urls().to_vec();
     let node = NodeBuilder::new(config).start().unwrap();
     cluster.nodes.push(Some(node));
     cluster.put(b"k", b"v");

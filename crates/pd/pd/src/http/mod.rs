@@ -184,6 +184,7 @@ impl From<Error> for HttpError {
             Error::Duplicated(_) | Error::AlreadyBootstrapped => StatusCode::CONFLICT,
             Error::StoreTombstone(_) => StatusCode::GONE,
             Error::Refused(_)
+            | Error::NotAMember(_)
             | Error::InvalidArgument(_)
             | Error::InvalidValue(_)
             | Error::RangeNotCovered(_)

@@ -47,10 +47,10 @@ pub struct Service {
 /// The state shared by all calls.
 pub(crate) struct Shared {
     pub(crate) cluster_id: u64,
-    /// This member as it is advertised, and the group, if any. This member is the leader, because
+    /// This member as it is advertised, and its group. This member is the leader, because
     /// only the leader serves calls. Set once the ports are known, before the first call is
     /// accepted.
-    pub(crate) member: OnceLock<(pdpb::Member, Option<Arc<dyn Group>>)>,
+    pub(crate) member: OnceLock<(pdpb::Member, Arc<dyn Group>)>,
     pub(crate) cluster: Cluster,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) gc_reports: GcReports,
@@ -79,17 +79,15 @@ impl Service {
         }
     }
 
-    pub(crate) fn set_member(&self, member: pdpb::Member, group: Option<Arc<dyn Group>>) {
-        if let Some(group) = &group {
-            // The scheduling loop must not keep the group alive.
-            let group = Arc::downgrade(group);
-            self.shared
-                .scheduler
-                .set_member_hosts(move || match group.upgrade() {
-                    Some(group) => host_stores(&*group),
-                    None => Ok(BTreeSet::new()),
-                });
-        }
+    pub(crate) fn set_member(&self, member: pdpb::Member, group: Arc<dyn Group>) {
+        // The scheduling loop must not keep the group alive.
+        let weak_group = Arc::downgrade(&group);
+        let member_hosts = move || match weak_group.upgrade() {
+            Some(group) => host_stores(&*group),
+            None => Ok(BTreeSet::new()),
+        };
+        self.shared.scheduler.set_member_hosts(member_hosts);
+
         self.shared.member.get_or_init(|| (member, group));
     }
 

@@ -482,11 +482,14 @@ impl Service {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use engine_mem::MemEngine;
     use kvproto::pdpb::Member;
     use runtime::Stepper;
 
     use super::*;
+    use crate::members::tests::GroupWithSilentMember;
     use crate::{PdConfig, PdInstance};
 
     #[test]
@@ -497,7 +500,9 @@ mod tests {
         let instance = instance.unwrap();
         let mut me = Member::default();
         me.set_member_id(7);
-        instance.service.set_member(me.clone(), None);
+        instance
+            .service
+            .set_member(me.clone(), Arc::new(GroupWithSilentMember));
         let ask = || stepper.block_on(instance.service.members(GetMembersRequest::default()));
         assert_eq!(ask().unwrap().get_leader(), &me);
         instance.stop();

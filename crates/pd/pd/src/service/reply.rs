@@ -130,6 +130,7 @@ impl From<Error> for Rejection {
                 Rejection::Header(ErrorType::REGIONS_NOT_CONTAIN_ALL_KEY_RANGE, text)
             }
             Error::Refused(_)
+            | Error::NotAMember(_)
             | Error::Config(_)
             | Error::Listen { .. }
             | Error::Store(_)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use grpcio::{ChannelBuilder, RpcStatusCode};
 use kvproto::pdpb::ErrorType;
 use kvproto::{healthpb, keyspacepb, metapb, pdpb};
-use pd::{PdConfig, Server};
+use pd::PdConfig;
 
-use crate::world::{World, region, store};
+use crate::world::{World, region, store, try_start};
 
 /// Fills in the header and makes the call.
 macro_rules! call {
@@ -486,48 +486,16 @@ fn port_in_use_and_bad_settings_fail_with_a_message() {
         ..PdConfig::default()
     };
     let engine = engine_mem::MemEngine::new();
-    let taken = Server::start(config(&world.address), engine.clone(), &world.runtime);
+    let taken = try_start(config(&world.address), &engine, &world.runtime);
     let text = taken.err().unwrap().to_string();
     assert!(
         text.contains("in use") && text.contains(&world.address),
         "{text}"
     );
-    let wrong = Server::start(config("https://a:1"), engine, &world.runtime);
+    let wrong = try_start(config("https://a:1"), &engine, &world.runtime);
     let text = wrong.err().unwrap().to_string();
     assert!(
         text.contains("client-urls") && text.contains("https"),
         "{text}"
-    );
-}
-
-#[test]
-fn a_wildcard_is_not_advertised() {
-    let world = World::new();
-    let config = PdConfig {
-        client_urls: vec!["0.0.0.0:0".to_owned(), "127.0.0.1:0".to_owned()],
-        ..PdConfig::default()
-    };
-    let engine = engine_mem::MemEngine::new();
-    let server = Server::start(config.clone(), engine.clone(), &world.runtime).unwrap();
-    let urls = server.client_urls();
-    assert_eq!(urls.len(), 2);
-    for url in urls {
-        assert!(
-            url.starts_with("http://127.0.0.1:") && !url.ends_with(":0"),
-            "{url}"
-        );
-    }
-    drop(server);
-    let config = PdConfig {
-        advertise_client_urls: vec!["http://pd.example:0".to_owned()],
-        ..config
-    };
-    let server = Server::start(config, engine, &world.runtime).unwrap();
-    let [url] = &server.client_urls()[..] else {
-        panic!("one url");
-    };
-    assert!(
-        url.starts_with("http://pd.example:") && !url.ends_with(":0"),
-        "{url}"
     );
 }

@@ -1,11 +1,13 @@
 //! A running PD for tests, and helpers that build requests.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use grpcio::{ChannelBuilder, EnvBuilder, Environment};
 use kvproto::{metapb, pdpb};
-use pd::{PdConfig, Server};
+use pd::PdConfig;
+use pd_group::{Options, Server};
 use runtime::{Runtime, Stepper};
 
 /// A server with its engine, and a client that speaks the bare protocol.
@@ -117,7 +119,29 @@ pub(crate) fn start(engine: &MemEngine, runtime: &Runtime, address: &str) -> Ser
         separate_keyspaces: false,
         ..PdConfig::default()
     };
-    Server::start(config, engine.clone(), runtime).unwrap()
+    try_start(config, engine, runtime).unwrap()
+}
+
+/// Starts a standalone PD. The caller may be inside `block_on`.
+pub(crate) fn try_start(
+    config: PdConfig,
+    engine: &MemEngine,
+    runtime: &Runtime,
+) -> pd::Result<Server> {
+    // A standalone PD has no Raft log, so it needs its directory only for the start.
+    let directory = tempfile::tempdir().unwrap();
+    let folder = directory.path().join("member");
+    let options = Options::new(config, engine.clone(), folder, DataFiles::default());
+
+    let (started, start) = mpsc::channel();
+    let server_runtime = runtime.clone();
+    let env = Arc::new(Environment::new(1));
+    drop(runtime.spawner.spawn(async move {
+        let server = Server::open(options, &server_runtime, env).await;
+        started.send(server).unwrap();
+    }));
+
+    start.recv().unwrap()
 }
 
 fn address_of(server: &Server) -> String {

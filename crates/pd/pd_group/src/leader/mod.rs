@@ -22,7 +22,7 @@ use crate::channels::Channels;
 use crate::directory::Identity;
 use crate::member::Member;
 use crate::registration::{check_cluster, permanent};
-use crate::removed::{GROUP_FULL, REMOVED};
+use crate::removed::REMOVED;
 use crate::roster::Roster;
 use crate::{metadata, records};
 
@@ -146,7 +146,7 @@ impl<E: KvEngine> Leader<E> {
             None => self.roster.local.is_embedded() || all.len() < self.members_max,
         };
         let text = format!(
-            "there are {} members, and {GROUP_FULL}: raise max-members on the PD leader",
+            "there are {} members, and no more are wanted: raise max-members on the PD leader",
             all.len()
         );
         Ok((!is_wanted).then_some(text))

@@ -23,7 +23,7 @@ use super::{Exit, Running};
 use crate::announcement::Announcement;
 use crate::directory::{self, Identity};
 use crate::leader::Leader;
-use crate::member::{self, ELECTION_TIMEOUT, Member, Start};
+use crate::member::{self, ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start};
 use crate::removed::Rejection;
 use crate::roster::{Damage, ReachabilityTracker, Responses, Roster};
 use crate::transport::NetworkTransport;
@@ -131,38 +131,39 @@ impl<E: KvEngine> Running<E> {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
             // Nothing can read the metadata of a quarantined member. Stopping for its sake would
             // keep the store from reporting the lost writes of its regions.
-            Damage::Corrupt(reason) if another_leads && self.has_lost_writes(reason) => {
+            Damage::Corrupt(quarantine) if another_leads && self.has_lost_writes(quarantine) => {
                 tracing::error!(
                     "data loss: PD lacks changes that this member has committed; check PD's settings and keyspaces"
                 );
                 Some("the PD leader lacks its committed entries".to_owned())
             }
-            Damage::Corrupt(reason) if another_leads => Some(reason.clone()),
-            Damage::Corrupt(reason) => {
+            Damage::Corrupt(quarantine) if another_leads => Some(quarantine.reason.clone()),
+            Damage::Corrupt(quarantine) => {
                 // This may be the last copy of the metadata, so it stays.
-                (self.options.config.on_fatal)(reason);
+                (self.options.config.on_fatal)(&quarantine.reason);
                 None
             }
         };
         reason.map(Rejection::Other)
     }
 
-    /// Returns whether this member has committed metadata that the leader lacks. The reason of the
-    /// quarantine says so in the run that finds it, and a mark in the engine after a restart.
-    fn has_lost_writes(&self, reason: &str) -> bool {
+    /// Returns whether this member has committed metadata that the leader lacks. The quarantine
+    /// says so in the run that finds it, and a mark in the engine after a restart.
+    fn has_lost_writes(&self, quarantine: &Quarantine) -> bool {
         let marked = old_copy::regions_with_lost_writes(&self.options.engine);
-        reason.contains(old_copy::LOST_WRITES) || marked.is_ok_and(|regions| !regions.is_empty())
+        quarantine.has_lost_writes || marked.is_ok_and(|regions| !regions.is_empty())
     }
 
     /// Returns the handler for the quarantine of this member's Raft peer.
-    fn on_corrupt(&self, roster: &Roster<E>) -> pd::FatalHandler {
+    fn on_quarantine(&self, roster: &Roster<E>) -> QuarantineHandler {
         if !self.local.is_embedded() {
-            return self.options.config.on_fatal.clone();
+            let on_fatal = self.options.config.on_fatal.clone();
+            return Arc::new(move |quarantine| on_fatal(&quarantine.reason));
         }
 
         let damage = Arc::clone(&roster.damage);
-        Arc::new(move |reason: &str| {
-            damage.get_or_init(|| Damage::Corrupt(reason.to_owned()));
+        Arc::new(move |quarantine| {
+            damage.get_or_init(|| Damage::Corrupt(quarantine));
         })
     }
 
@@ -211,7 +212,7 @@ impl<E: KvEngine> Running<E> {
             dir: log,
             ..raft_log_engine::Config::default()
         };
-        let data_files = &self.startup.data_files;
+        let data_files = &self.options.data_files;
         let log = open_log(&log, data_files).map_err(|error| failed(&error))?;
         let log = TimedLog::new(log, self.runtime.clock.clone(), WAL_FSYNC_SECONDS.clone());
         let inbox = Inbox::new(INBOX_BYTES_MAX);
@@ -260,18 +261,14 @@ impl<E: KvEngine> Running<E> {
             snapshots: own,
             election_timeout: ELECTION_TIMEOUT,
             config: config.clone(),
+            data_files: data_files.clone(),
+            on_quarantine: self.on_quarantine(roster),
+            fence_requests: self.local.fence_requests.clone(),
         };
         let mut runtime = self.runtime.clone();
         runtime.clock = roster.cluster_clock();
 
-        let member = Member::start_with(
-            start,
-            data_files.clone(),
-            self.on_corrupt(roster),
-            self.local.fence_requests.clone(),
-            &runtime,
-        );
-        member.map_err(|error| failed(&error))
+        Member::start(start, &runtime).map_err(|error| failed(&error))
     }
 
     /// Registers with the leader, and serves clients in this member's current role. `shutdown` ends
@@ -379,7 +376,7 @@ impl<E: KvEngine> Running<E> {
         let frontend = Frontend {
             config: self.options.config.clone(),
             env: Arc::clone(&self.env),
-            group: Some(Arc::new(leader.clone())),
+            group: Arc::new(leader.clone()),
             more: vec![join_requests, local_api::hello_service(roster)],
         };
         self.install_leader(frontend, instance, roster).await?;

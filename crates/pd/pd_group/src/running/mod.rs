@@ -37,7 +37,7 @@ use crate::fence::FenceRequests;
 use crate::follower::Follower;
 use crate::removed::Rejection;
 use crate::roster::Roster;
-use crate::server::{Host, NOT_A_MEMBER, Options, Startup};
+use crate::server::{Host, Options};
 use crate::settings::OnlineSettings;
 use crate::{force, local_api, member_dir, records, startup_checks};
 
@@ -74,7 +74,7 @@ pub(crate) struct Local {
     pub(crate) channels: Arc<Channels>,
     /// See `founding`.
     pub(crate) vote: Mutex<Option<String>>,
-    /// See [`Startup::waits_for_init`].
+    /// See [`Options::waits_for_init`].
     waits_for_init: bool,
     /// When `tikv-ctl init` has last reached this process.
     init_received_at: Mutex<Option<Instant>>,
@@ -96,21 +96,16 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    fn new(
-        runtime: &Runtime,
-        channels: Channels,
-        startup: &Startup,
-        configured: Vec<String>,
-    ) -> Arc<Local> {
+    fn new<E>(runtime: &Runtime, channels: Channels, options: &Options<E>) -> Arc<Local> {
         Arc::new(Local {
             nonce: runtime.rng.u64(),
             runtime: runtime.clone(),
             channels: Arc::new(channels),
             vote: Mutex::default(),
-            waits_for_init: startup.waits_for_init,
+            waits_for_init: options.waits_for_init,
             init_received_at: Mutex::default(),
-            host: startup.host.clone(),
-            configured,
+            host: options.host.clone(),
+            configured: [&options.join[..], &options.initial_cluster].concat(),
             is_low_on_space: AtomicBool::new(false),
             has_known_leader: AtomicBool::new(false),
             has_forced: AtomicBool::new(false),
@@ -124,12 +119,7 @@ impl Local {
 
     #[cfg(test)]
     pub(crate) fn detached(runtime: &Runtime) -> Arc<Local> {
-        Local::new(
-            runtime,
-            Channels::detached(),
-            &Startup::default(),
-            Vec::new(),
-        )
+        Local::new(runtime, Channels::detached(), &tests::options())
     }
 
     pub(crate) fn record_init(&self) {
@@ -212,7 +202,6 @@ enum Exit {
 
 pub(crate) struct Running<E> {
     options: Options<E>,
-    startup: Startup,
     env: Arc<Environment>,
     runtime: Runtime,
     pub(crate) local: Arc<Local>,
@@ -231,20 +220,19 @@ pub(crate) struct Running<E> {
 impl<E: KvEngine> Running<E> {
     pub(crate) fn new(
         options: Options<E>,
-        startup: Startup,
         env: Arc<Environment>,
         runtime: &Runtime,
-        (stop, started): (Shutdown, oneshot::Sender<Result<Started>>),
+        stop: Shutdown,
+        started: oneshot::Sender<Result<Started>>,
     ) -> Self {
         let channels = Channels::new(&env, options.config.security.clone());
-        let configured = [&options.join[..], &startup.initial_cluster].concat();
+
         Running {
-            local: Local::new(runtime, channels, &startup, configured),
+            local: Local::new(runtime, channels, &options),
             settings: OnlineSettings::default(),
             port: None,
             peers: None,
             options,
-            startup,
             env,
             runtime: runtime.clone(),
             stop,
@@ -262,9 +250,11 @@ impl<E: KvEngine> Running<E> {
             tracing::info!("PD server stopped");
             return;
         };
-        match self.started.take() {
-            Some(started) => drop(started.send(Err(error))),
-            None => (self.options.config.on_fatal)(&error.to_string()),
+
+        match (self.started.take(), &error) {
+            (Some(started), _) => drop(started.send(Err(error))),
+            (None, Error::NotAMember(_)) => (self.options.on_rejected)(&error.to_string()),
+            (None, _) => (self.options.config.on_fatal)(&error.to_string()),
         }
     }
 
@@ -310,7 +300,7 @@ impl<E: KvEngine> Running<E> {
                     if reason != Rejection::Removed && !force::has_replica(&engine)? {
                         directory::wipe(&engine)?;
                     }
-                    return Err(Error::Refused(format!("{NOT_A_MEMBER}: {reason}")));
+                    return Err(Error::NotAMember(reason.to_string()));
                 }
             }
         }
@@ -325,7 +315,7 @@ impl<E: KvEngine> Running<E> {
     /// where it would split the group at every restart.
     async fn force_at_start(&mut self) -> Result<()> {
         let (marker, engine) = (self.file("forced"), &self.options.engine);
-        if !self.startup.force_new_cluster {
+        if !self.options.force_new_cluster {
             // It rarely exists.
             let _ = Obsolete::MemberMarker.remove(&marker);
             return Ok(());
@@ -356,7 +346,7 @@ impl<E: KvEngine> Running<E> {
         force::new_cluster(
             &self.options.engine,
             &self.options.folder,
-            &self.startup.data_files,
+            &self.options.data_files,
             known,
             &self.runtime,
         )
@@ -449,12 +439,12 @@ impl<E: KvEngine> Running<E> {
         instance: &PdInstance,
         roster: &Arc<Roster<E>>,
     ) -> Result<()> {
-        let _held = pd::hold_health_checks(instance).await;
+        let _held = instance.hold_health_checks().await;
         let handlers = frontend.open(instance, roster.me()).await?;
 
         // Only a start can bring an old copy back, and a failover must not wait for any store.
         if !self.local.has_known_leader.load(Ordering::Relaxed) {
-            pd::catch_up_with_stores(instance).await;
+            instance.catch_up_with_stores().await;
             self.local.has_known_leader.store(true, Ordering::Relaxed);
         }
 
@@ -527,7 +517,7 @@ impl<E: KvEngine> Running<E> {
     async fn configure(&self, instance: &Arc<PdInstance>) -> Result<()> {
         self.settings.set_instance(instance);
         let ignored = instance
-            .configure_new_cluster(self.startup.settings.clone())
+            .configure_new_cluster(self.options.settings.clone())
             .await?;
         if !ignored.is_empty() {
             tracing::warn!(

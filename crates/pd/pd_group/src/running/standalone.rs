@@ -82,7 +82,7 @@ impl<E: KvEngine> Running<E> {
         self.open_for_clients()?;
 
         // The other servers of the initial cluster look for this one at its peer port.
-        if self.startup.initial_cluster.len() > 1 {
+        if self.options.initial_cluster.len() > 1 {
             self.open_for_members()?;
         }
 
@@ -131,7 +131,7 @@ impl<E: KvEngine> Running<E> {
         let frontend = Frontend {
             config: self.options.config.clone(),
             env: Arc::clone(&self.env),
-            group: Some(Arc::clone(&alone) as _),
+            group: Arc::clone(&alone) as _,
             more: vec![alone.join_service(), local_api::hello_service(roster)],
         };
         self.install_leader(frontend, instance, roster).await?;

@@ -1,14 +1,17 @@
 //! What an embedded member learns from a `Hello`: an old copy of its directory, and a live leader.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_control::Floors;
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use kvproto::pdpb::GetMembersResponse;
+use pd::PdConfig;
 use runtime::Stepper;
 
 use super::{INIT_VALIDITY, Local};
@@ -16,7 +19,7 @@ use crate::channels::Channels;
 use crate::directory::Identity;
 use crate::hello::Hello;
 use crate::roster::{Damage, Roster};
-use crate::server::{Host, Startup};
+use crate::server::{Host, Options};
 
 const CLUSTER_ID: u64 = 7;
 const STORE_ID: u64 = 4;
@@ -47,6 +50,10 @@ impl Host for FakeHost {
         Vec::new()
     }
 
+    fn generations(&self) -> BTreeMap<u64, u64> {
+        BTreeMap::new()
+    }
+
     fn record_generation(&self, store_id: u64, generation: u64) {
         assert_eq!(store_id, STORE_ID);
         self.reported_generation
@@ -56,6 +63,17 @@ impl Host for FakeHost {
     fn is_old_copy(&self) -> bool {
         self.reported_generation.load(Ordering::Relaxed) > GENERATION_ON_DISK
     }
+}
+
+/// Returns the options of a server that is never started.
+pub(super) fn options() -> Options<MemEngine> {
+    let config = PdConfig::default();
+    Options::new(
+        config,
+        MemEngine::new(),
+        PathBuf::new(),
+        DataFiles::default(),
+    )
 }
 
 /// Returns the `Hello` of a server that knows this generation of the host's store.
@@ -71,11 +89,11 @@ fn hello_from(member_id: u64, generation: u64) -> Hello {
 /// Returns the roster of a member whose engine is empty.
 fn roster_of(member_id: u64, stepper: &Stepper) -> Arc<Roster<MemEngine>> {
     let runtime = stepper.runtime();
-    let startup = Startup {
+    let options = Options {
         host: Some(Arc::new(FakeHost::default())),
-        ..Startup::default()
+        ..options()
     };
-    let local = Local::new(&runtime, Channels::detached(), &startup, Vec::new());
+    let local = Local::new(&runtime, Channels::detached(), &options);
 
     let identity = Identity {
         cluster_id: CLUSTER_ID,
@@ -142,16 +160,11 @@ fn joining_member_reports_no_leader_that_has_gone_silent() {
 #[test]
 fn permission_of_init_expires() {
     let stepper = Stepper::new(0);
-    let startup = Startup {
+    let options = Options {
         waits_for_init: true,
-        ..Startup::default()
+        ..options()
     };
-    let local = Local::new(
-        &stepper.runtime(),
-        Channels::detached(),
-        &startup,
-        Vec::new(),
-    );
+    let local = Local::new(&stepper.runtime(), Channels::detached(), &options);
     assert!(local.awaits_init());
 
     local.record_init();

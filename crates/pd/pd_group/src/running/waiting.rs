@@ -48,13 +48,13 @@ impl<E: KvEngine> Running<E> {
             return self.run_standalone().await;
         }
         let may_found = cluster_id == 0;
-        if !self.startup.defers_port || !self.local.is_embedded() || self.is_listed() {
+        if !self.options.defers_port || !self.local.is_embedded() || self.is_listed() {
             // The address may be in use by another server of this machine. That matters only if
             // this one is to be a member, which opens the port again.
             let opened = self.open_for_clients();
             opened.or_else(|error| self.local.is_embedded().then_some(()).ok_or(error))?;
         }
-        if may_found && !self.startup.initial_cluster.is_empty() {
+        if may_found && !self.options.initial_cluster.is_empty() {
             self.open_for_clients()?;
             self.open_for_members()?;
         }

@@ -4,30 +4,30 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use fail::FailScenario;
 use grpcio::Environment;
 use parking_lot::Mutex;
 use pd::PdConfig;
-use pd_group::{MEMBERS, Options, Server};
+use pd_group::{Options, Server};
 use runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ANY_PORT: &str = "http://127.0.0.1:0";
 
 fn options(name: &str, directory: &Path, join: &[String]) -> Options<MemEngine> {
+    let config = PdConfig {
+        name: name.to_owned(),
+        client_urls: vec![ANY_PORT.to_owned()],
+        ..PdConfig::default()
+    };
+    let folder = directory.join(name);
+
     Options {
-        config: PdConfig {
-            name: name.to_owned(),
-            client_urls: vec![ANY_PORT.to_owned()],
-            ..PdConfig::default()
-        },
         listen_peer_urls: vec![ANY_PORT.to_owned()],
         join: join.to_vec(),
-        engine: MemEngine::new(),
-        folder: directory.join(name),
-        members_max: MEMBERS,
-        replaces_lost: false,
+        ..Options::new(config, MemEngine::new(), folder, DataFiles::default())
     }
 }
 
