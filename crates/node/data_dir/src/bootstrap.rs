@@ -12,8 +12,7 @@
 //!    PD's first region with the prepared one.
 //! 4. The marker is removed.
 //!
-//! A store that joins an existing cluster has no region afterwards. Its `NodeEngine` determines
-//! whether it can serve without one.
+//! A store that joins an existing cluster has no region afterwards. PD moves replicas to it later.
 //!
 //! Each write is synced before the next step: the store must never lose a region that PD knows.
 
@@ -25,7 +24,6 @@ use data_files::DataFiles;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
-use kv::LocalRegion;
 use kvproto::{metapb, raft_serverpb};
 use node_config::{Error, Result};
 use pd_client::PdClient;
@@ -52,22 +50,6 @@ pub struct Identity {
     pub region: metapb::Region,
     /// The store's peer in that region.
     pub peer: metapb::Peer,
-}
-
-/// Returns the region for an unreplicated engine, which requires one.
-pub fn local_region(identity: &Identity) -> Result<LocalRegion> {
-    if identity.region.get_id() == 0 {
-        return Err(Error::NoRegion {
-            store_id: identity.store_id,
-            cluster_id: identity.cluster_id,
-        });
-    }
-
-    Ok(LocalRegion {
-        region: identity.region.clone(),
-        store_id: identity.store_id,
-        peer: identity.peer.clone(),
-    })
 }
 
 /// Loads or creates the store identity in `engine`, and creates the first region if the cluster has

@@ -231,17 +231,6 @@ fn has_raft_logs(directory: &Path) -> Result<bool, String> {
     Ok(read(directory)?.is_some_and(|mark| mark.has_raft_logs()))
 }
 
-/// Fails with a reason if the directory has Raft logs, which the caller would ignore.
-pub fn check_without_raft(directory: &Path) -> Result<(), String> {
-    match has_raft_logs(directory)? {
-        true => Err(
-            "it has Raft logs: writes that are only there would be lost. Open it with replication"
-                .to_owned(),
-        ),
-        false => Ok(()),
-    }
-}
-
 /// Reads the format version from the marker; `None` if there is no marker.
 fn format(directory: &Path) -> Result<Option<u64>, String> {
     Ok(read(directory)?.map(|mark| mark.format))
@@ -423,16 +412,15 @@ mod tests {
     }
 
     #[test]
-    fn directory_with_raft_logs_opens_only_with_replication() {
+    fn format_rises_with_raft_logs_and_merges() {
         let dir = TempDir::new().unwrap();
         claim(dir.path()).unwrap();
-        check_without_raft(dir.path()).unwrap();
+        assert_eq!(has_raft_logs(dir.path()), Ok(false));
         raise(dir.path()).unwrap();
         fs::write(dir.path().join(RAFT).join("0000000000000001.raftlog"), "").unwrap();
         claim(dir.path()).unwrap();
         raise(dir.path()).unwrap();
-        let reason = check_without_raft(dir.path()).unwrap_err();
-        assert!(reason.contains("Raft logs"), "{reason}");
+        assert_eq!(has_raft_logs(dir.path()), Ok(true));
         let mark = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert!(mark.starts_with("format = 2\n"), "{mark}");
 
@@ -443,15 +431,15 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_directory_needs_replication_only_with_raft_logs() {
+    fn encrypted_directory_records_whether_it_has_raft_logs() {
         let dir = TempDir::new().unwrap();
         raise_for_encryption(dir.path()).unwrap();
-        check_without_raft(dir.path()).unwrap();
+        assert_eq!(has_raft_logs(dir.path()), Ok(false));
 
         raise(dir.path()).unwrap();
         merge_hook(dir.path())().unwrap();
         assert_eq!(allows_encryption(dir.path()), Ok(true));
-        assert!(check_without_raft(dir.path()).is_err());
+        assert_eq!(has_raft_logs(dir.path()), Ok(true));
 
         fs::write(dir.path().join(RAFT).join("0000000000000001.raftlog"), "").unwrap();
         claim(dir.path()).unwrap();

@@ -11,7 +11,7 @@ mod history;
 mod raft_log;
 mod stored_timestamps;
 
-pub use bootstrap::{Identity, bootstrap, check_format, highest_id, local_region, read_ident};
+pub use bootstrap::{Identity, bootstrap, check_format, highest_id, read_ident};
 pub use cluster_file::ClusterFile;
 pub use data_encryption::DataEncryption;
 pub use directory::{DataDir, check_nothing_is_missing};

@@ -112,17 +112,6 @@ pub enum Error {
         /// The first column family that is not empty.
         cf: &'static str,
     },
-    /// The store holds no region of the cluster.
-    #[error(
-        "store {store_id} holds no region of cluster {cluster_id}, which another store has \
-         bootstrapped; without replication a second store cannot join a cluster"
-    )]
-    NoRegion {
-        /// The id of this store.
-        store_id: u64,
-        /// The id of the cluster.
-        cluster_id: u64,
-    },
     /// A record of the store's local state cannot be decoded.
     #[error("local state under key {}: {detail}", hex(key))]
     LocalState {

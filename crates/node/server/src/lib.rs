@@ -17,9 +17,5 @@ pub use grpc::{
 };
 pub use node::{Addrs, Node, NodeBuilder};
 pub use node_config::{COMPATIBLE_VERSION, Error, Result, raise_open_file_limit};
-pub use regions::{
-    EngineContext, EngineOptions, Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines,
-    replicated, replicated_on,
-};
 pub use roles_reference::roles_reference;
 pub use status::HeapProfiler;

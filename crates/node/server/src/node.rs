@@ -14,11 +14,10 @@ use kv::OnFatal;
 use node_config::{Config, ConfigController, Error, ExtraConfig, NodeConfig, Result};
 use runtime::Runtime;
 use security::Security;
-use store_tasks::{NodeContext, NodeEngine, ShutdownSequence};
+use store_tasks::{NodeContext, ShutdownSequence};
 
 use crate::features::{Services, access_control};
 use crate::grpc::ServiceFactory;
-use crate::regions::{self, EngineContext, Engines, RocksEngines, replicated};
 use crate::startup::{self, Extensions, Started};
 use crate::status::{HeapProfiler, NodeState};
 
@@ -39,9 +38,8 @@ pub struct Addrs {
 
 /// Configures and starts a [`Node`].
 ///
-/// [`start`](Self::start) runs a production node: RocksDB, Raft replication and, unless
-/// `pd.endpoints` is set, an embedded PD. [`start_on`](Self::start_on) and
-/// [`start_with`](Self::start_with) substitute other engines. All three block the calling thread.
+/// A node is a store on RocksDB, whose regions Raft replicates. Unless `pd.endpoints` is set, it
+/// also runs an embedded PD.
 ///
 /// # Examples
 ///
@@ -171,79 +169,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node on RocksDB in the data directory, with regions replicated by Raft.
-    ///
-    /// Returns the running node once it has registered with PD and accepts requests. A region with
-    /// replicas on other stores may still be electing its leader.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of [`start_with`](Self::start_with), and [`Error::RaftLog`] if the Raft
-    /// logs or the persisted region state cannot be loaded.
-    pub fn start(self) -> Result<Node> {
-        check_nothing_is_missing(&self.config)?;
-
-        self.start_with(RocksEngines, replicated)
-    }
-
-    /// Starts the node on `engines`, with a single unreplicated region. Returns the running node
-    /// once it accepts requests.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of [`start_with`](Self::start_with), and:
-    ///
-    /// - [`Error::NoRegion`] if another store has bootstrapped the cluster.
-    /// - [`Error::DataDir`] if the data directory contains Raft logs.
-    ///
-    /// # Examples
-    ///
-    /// A node that keeps its data in memory, for a program's own tests:
-    ///
-    /// ```
-    /// use std::path::Path;
-    ///
-    /// use engine_mem::MemEngine;
-    /// use server::config::Config;
-    /// use server::{Engines, NodeBuilder};
-    ///
-    /// struct InMemory;
-    ///
-    /// impl Engines for InMemory {
-    ///     type Kv = MemEngine;
-    ///     type Pd = MemEngine;
-    ///
-    ///     fn open_kv(&self, _: &Path, _: &Config) -> server::Result<MemEngine> {
-    ///         Ok(MemEngine::new())
-    ///     }
-    ///
-    ///     fn open_pd(&self, _: &Path, _: &Config) -> server::Result<MemEngine> {
-    ///         Ok(MemEngine::new())
-    ///     }
-    /// }
-    ///
-    /// let directory = tempfile::tempdir()?;
-    /// let mut config = Config::default();
-    /// config.storage.data_dir = directory.path().join("data");
-    /// config.server.addr = "127.0.0.1:0".to_owned();
-    /// config.server.status_addr = "127.0.0.1:0".to_owned();
-    /// config.pd.embedded.addr = "127.0.0.1:0".to_owned();
-    ///
-    /// let node = NodeBuilder::new(config).start_on(InMemory)?;
-    /// assert_eq!(node.identity().region.get_peers().len(), 1);
-    ///
-    /// futures::executor::block_on(node.shutdown());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn start_on<E: Engines>(self, engines: E) -> Result<Node> {
-        self.start_with(engines, regions::local)
-    }
-
-    /// Starts the node on `engines`, with the [`NodeEngine`] that `open` creates. Returns the
-    /// running node once it accepts requests.
-    ///
-    /// `open` must not wait for a region with replicas on other stores: they cannot reach this
-    /// store yet.
+    /// Starts the node, and blocks until it has registered with PD and accepts requests. A region
+    /// with replicas on other stores may still be electing its leader.
     ///
     /// # Errors
     ///
@@ -264,50 +191,17 @@ impl NodeBuilder {
     ///   or is corrupt.
     /// - [`Error::Engine`] or [`Error::Kv`] if a storage engine fails, or [`Error::Thread`] if a
     ///   thread cannot be spawned.
-    /// - Any error that `open` returns.
-    ///
-    /// # Examples
-    ///
-    /// Regions replicated by Raft, with their logs in the data directory:
-    ///
-    /// ```
-    /// # use server::config::Config;
-    /// # let directory = tempfile::tempdir()?;
-    /// # let mut config = Config::default();
-    /// # config.storage.data_dir = directory.path().join("data");
-    /// # config.server.addr = "127.0.0.1:0".to_owned();
-    /// # config.server.status_addr = "127.0.0.1:0".to_owned();
-    /// # config.pd.embedded.addr = "127.0.0.1:0".to_owned();
-    /// use server::{NodeBuilder, RocksEngines};
-    ///
-    /// let node = NodeBuilder::new(config).start_with(RocksEngines, server::replicated)?;
-    /// assert!(directory.path().join("data/raft").is_dir());
-    ///
-    /// futures::executor::block_on(node.shutdown());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn start_with<E, N>(
-        self,
-        engines: E,
-        open: impl FnOnce(EngineContext<E::Kv>) -> Result<N>,
-    ) -> Result<Node>
-    where
-        E: Engines,
-        N: NodeEngine<Kv = E::Kv>,
-    {
+    /// - [`Error::RaftLog`] if the Raft log or the persisted region state cannot be loaded.
+    pub fn start(self) -> Result<Node> {
+        check_nothing_is_missing(&self.config)?;
+
         let problems = self.config.validate();
         if !problems.is_empty() {
             return Err(Error::Config(problems));
         }
 
         let process = Process::open(self.config, self.config_file)?;
-        let start = startup::start(
-            &process.context,
-            &process.state,
-            self.extensions,
-            engines,
-            open,
-        );
+        let start = startup::start(&process.context, &process.state, self.extensions);
 
         match block_on(start) {
             Ok(started) => Ok(Node {

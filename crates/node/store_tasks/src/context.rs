@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
 use data_dir::{ClusterFile, DataDir, Identity};
+use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::future::select;
 use node_config::{ConfigController, Error, NodeConfig, Result};
 use pd_client::{PdClient, RpcClient};
+use raftkv::RaftEngine;
 use runtime::{JoinHandle, Runtime, Shutdown};
 use security::Security;
 use yatp::Pool;
@@ -65,7 +67,7 @@ impl NodeContext {
 }
 
 /// A store that has joined its cluster, and whose regions run.
-pub struct StoreContext<'a, N> {
+pub struct StoreContext<'a, E: KvEngine> {
     /// The node of the store.
     pub node: &'a NodeContext,
     /// The configuration at the start.
@@ -73,14 +75,14 @@ pub struct StoreContext<'a, N> {
     /// The ids of the store, and its first region at the start.
     pub identity: Identity,
     /// The engine of the regions.
-    pub regions: N,
+    pub regions: RaftEngine<E>,
     /// Has `max_ts`, the safe point and the memory locks.
     pub concurrency: ConcurrencyManager,
     /// The client of PD.
     pub pd: RpcClient,
 }
 
-impl<N> StoreContext<'_, N> {
+impl<E: KvEngine> StoreContext<'_, E> {
     /// Returns the client of PD for the parts that the simulation runs with another one.
     pub fn dyn_pd(&self) -> Arc<dyn PdClient> {
         Arc::new(self.pd.clone())

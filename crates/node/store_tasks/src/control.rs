@@ -11,10 +11,12 @@ use cluster_control::{
     WireRegion, id_digest,
 };
 use data_dir::ClusterFile;
+use engine_traits::KvEngine;
 use futures::future::{BoxFuture, FutureExt as _};
 use kvproto::deadlock::WaitForEntry;
 use kvproto::pdpb::StoreStats;
 use lock_manager::Detector;
+use raftkv::RaftEngine;
 use raftstore::{LeaderProgress, RecoveryStep};
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
@@ -22,7 +24,6 @@ use storage::Storage;
 use crate::context::StoreContext;
 use crate::heartbeat::fill_space;
 use crate::metrics;
-use crate::node_engine::NodeEngine;
 use crate::shutdown::ShutdownPhase;
 
 /// The regions of one query, so that a probe does not hold up the Raft threads.
@@ -39,9 +40,9 @@ pub type ControlHandler =
     Arc<dyn Fn(Request) -> BoxFuture<'static, Result<Response, String>> + Send + Sync>;
 
 /// Returns the handler for the control requests of `store`.
-pub fn control_handler<N: NodeEngine, F: KvFormat>(
-    store: &StoreContext<'_, N>,
-    storage: &Storage<N, Detector, F>,
+pub fn control_handler<E: KvEngine, F: KvFormat>(
+    store: &StoreContext<'_, E>,
+    storage: &Storage<RaftEngine<E>, Detector, F>,
 ) -> ControlHandler {
     let node = store.node;
     let leaving = node.shutdown.signal(ShutdownPhase::Leave);
@@ -53,8 +54,8 @@ pub fn control_handler<N: NodeEngine, F: KvFormat>(
     control.into_handler()
 }
 
-pub(crate) struct Control<N> {
-    regions: N,
+pub(crate) struct Control<E: KvEngine> {
+    regions: RaftEngine<E>,
     lock_waits: Box<dyn Fn() -> Vec<WaitForEntry> + Send + Sync>,
     /// The data directory and the configured capacity.
     disk: Option<(PathBuf, u64)>,
@@ -63,10 +64,10 @@ pub(crate) struct Control<N> {
     runtime: Runtime,
 }
 
-impl<N: NodeEngine> Control<N> {
+impl<E: KvEngine> Control<E> {
     /// Returns the control of a store without a data directory.
     pub(crate) fn of<F: KvFormat>(
-        storage: &Storage<N, Detector, F>,
+        storage: &Storage<RaftEngine<E>, Detector, F>,
         runtime: &Runtime,
         leaving: Shutdown,
     ) -> Self {
@@ -104,11 +105,8 @@ impl<N: NodeEngine> Control<N> {
         let timeout = Duration::from_millis(request.catch_up_ms).min(CATCH_UP_MAX);
         let (led, groups) = self.led_regions(timeout).await;
         let mut stats = StoreStats::default();
-        let mut corrupt_replicas = 0;
-        if let Some(meta) = self.regions.store_meta() {
-            meta.fill_store_stats(&mut stats);
-            corrupt_replicas = meta.corrupt_replica_count();
-        }
+        let meta = self.regions.meta();
+        meta.fill_store_stats(&mut stats);
         if let Some((dir, capacity)) = &self.disk {
             fill_space(&self.regions, Some(dir), *capacity, &mut stats);
         }
@@ -118,7 +116,7 @@ impl<N: NodeEngine> Control<N> {
             capacity: stats.get_capacity(),
             available: stats.get_available(),
             replicas: self.regions.region_count() as u64,
-            quarantined: corrupt_replicas as u64,
+            quarantined: meta.corrupt_replica_count() as u64,
             groups: groups
                 .into_iter()
                 .map(|(group, count)| RegionGroup { count, ..group })
@@ -151,13 +149,6 @@ impl<N: NodeEngine> Control<N> {
             led.push(region_id);
             *groups.entry(group).or_default() += 1;
         };
-        if self.regions.store_meta().is_none() {
-            for report in self.regions.region_reports(None).await {
-                let peers = report.get_region().get_peers().iter();
-                let group = RegionGroup::of(peers.map(|it| (it.get_store_id(), it.get_role())));
-                count(report.get_region().get_id(), group);
-            }
-        }
         let deadline = self.runtime.clock.now() + timeout;
         let (mut pending, mut targets) = (self.regions.led_regions(), BTreeMap::new());
         while !pending.is_empty() {

@@ -20,15 +20,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use engine_traits::KvEngine as _;
+use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use kv::DiskStatus;
 use node_config::sys;
 use node_config::sys::DiskSpace;
+use raftkv::RaftEngine;
 use runtime::{Runtime, Shutdown};
 
 use crate::context::StoreContext;
-use crate::node_engine::NodeEngine;
 
 /// Maximum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -180,7 +180,7 @@ impl DiskUsage {
 }
 
 /// Checks the disk once, and then in the background, unless the store keeps no reserve.
-pub fn start_disk_watch<N: NodeEngine>(store: &StoreContext<'_, N>) {
+pub fn start_disk_watch<E: KvEngine>(store: &StoreContext<'_, E>) {
     let watch = DiskWatch {
         regions: store.regions.clone(),
         data_dir: store.node.data_dir.path().to_owned(),
@@ -193,9 +193,9 @@ pub fn start_disk_watch<N: NodeEngine>(store: &StoreContext<'_, N>) {
 }
 
 /// The task that monitors the disk.
-struct DiskWatch<N> {
+struct DiskWatch<E: KvEngine> {
     /// The engine that receives the disk status.
-    regions: N,
+    regions: RaftEngine<E>,
     /// The directory whose file system holds the data.
     data_dir: PathBuf,
     /// Space that the store may use; 0 for the whole disk.
@@ -217,7 +217,7 @@ struct LastCheck {
     flushed: u64,
 }
 
-impl<N: NodeEngine> DiskWatch<N> {
+impl<E: KvEngine> DiskWatch<E> {
     /// Checks once, then continues in the background.
     fn start(self) {
         if self.reserve == 0 {
@@ -232,7 +232,7 @@ impl<N: NodeEngine> DiskWatch<N> {
     async fn run(self, mut last: LastCheck) {
         loop {
             let sleep = self.runtime.timer.sleep(INTERVAL);
-            let used_up = self.regions.disk_room_used();
+            let used_up = self.regions.disk_budget_used();
             let stop = self.shutdown.wait();
             futures::pin_mut!(sleep, used_up, stop);
             if let Either::Left(_) = select(stop, select(sleep, used_up)).await {
@@ -245,11 +245,8 @@ impl<N: NodeEngine> DiskWatch<N> {
     fn check(&self, last: &mut LastCheck) {
         // Data moves from the backlog to the memtables, and from there to files. A check in the
         // same order misses none that moves meanwhile.
-        let meta = self.regions.store_meta();
-        let measurement = meta
-            .as_ref()
-            .map(|meta| meta.begin_space_measurement())
-            .unwrap_or_default();
+        let meta = self.regions.meta();
+        let measurement = meta.begin_space_measurement();
 
         let engine = self.regions.kv_engine();
         let stats = engine.stats();
@@ -277,9 +274,7 @@ impl<N: NodeEngine> DiskWatch<N> {
         if usage.capacity == space.capacity {
             marks = marks.covering_compaction(self.reserve, || engine.disk_usage().unwrap_or(0));
         }
-        if let Some(meta) = &meta {
-            meta.set_free_space(measurement, usage.on_disk, marks.reserve);
-        }
+        meta.set_free_space(measurement, usage.on_disk, marks.reserve);
 
         if usage.wants_flush(marks) && stats.writes != last.flushed {
             last.flushed = stats.writes;
@@ -291,7 +286,7 @@ impl<N: NodeEngine> DiskWatch<N> {
         let before = self.regions.disk_status();
         // The budget matters in every state, because leaders on other stores still send entries.
         self.regions
-            .set_disk_room(status, marks.write_budget(usage.after_flush));
+            .set_disk_budget(status, marks.write_budget(usage.after_flush));
         if status != before {
             log_status(status, &usage, marks.reserve, space.free_files);
         }

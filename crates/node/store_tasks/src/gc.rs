@@ -18,17 +18,17 @@ use std::time::Duration;
 
 use api_version::{ApiVersion, KvFormat};
 use concurrency_manager::{ConcurrencyManager, SafePoint, SafePoints};
-use engine_traits::{Cf, CompactionFilterFactory, Verdict};
+use engine_traits::{Cf, CompactionFilterFactory, KvEngine, Verdict};
 use futures::future::join;
 use gc::{Collector, Data, Expirer, Settings};
 use kvproto::pdpb;
 use node_config::{ConfigController, Result};
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::Clock;
 use txn_types::TimeStamp;
 
 use crate::context::StoreContext;
-use crate::node_engine::NodeEngine;
 use crate::shutdown::ShutdownPhase;
 
 /// How long a shutdown waits for a GC step or a compaction in progress.
@@ -84,11 +84,11 @@ fn by_keyspace(states: &[pdpb::GCState]) -> pd_client::Result<SafePoints> {
 }
 
 /// Starts GC on the data of `store`, which has API version `F`.
-pub fn start_gc<N: NodeEngine, F: KvFormat>(store: &StoreContext<'_, N>) -> Result<()> {
+pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> Result<()> {
     let runtime = &store.node.runtime;
     let settings = follow_settings(&store.node.controller);
     let safe_point = store.concurrency.safe_point().clone();
-    filter_compactions::<N, F>(&settings, &store.regions, &safe_point, &runtime.clock)?;
+    filter_compactions::<E, F>(&settings, &store.regions, &safe_point, &runtime.clock)?;
 
     let stop = store.node.shutdown.signal(ShutdownPhase::StopLocalWriters);
     let blob_gc = blob_gc::run(store.regions.clone(), runtime.timer.clone(), stop.clone());
@@ -141,9 +141,9 @@ fn follow_settings(controller: &ConfigController) -> Settings {
 
 /// Installs compaction filters that drop expired values and, if enabled, obsolete MVCC versions.
 /// The data must have API version `F`.
-fn filter_compactions<N: NodeEngine, F: KvFormat>(
+fn filter_compactions<E: KvEngine, F: KvFormat>(
     settings: &Settings,
-    regions: &N,
+    regions: &RaftEngine<E>,
     safe_point: &SafePoint,
     clock: &Clock,
 ) -> Result<()> {

@@ -21,13 +21,14 @@ use cluster_control::feeds::FeedStatus;
 use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource, LocalTso, TsoView};
 use data_dir::{ClusterFile, DataEncryption};
-use engine_traits::KvEngine as _;
+use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::future::{Either, pending, select};
 use kv::DiskStatus;
 use kvproto::{metapb, pdpb};
 use node_config::{RaftstoreConfig, sys};
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::{Instant, Runtime, Shutdown};
 use security::Security;
 use tokio::sync::Notify;
@@ -37,7 +38,6 @@ use self::clock_skew::ClockSkew;
 use self::process_usage::UsageMeter;
 use crate::context::StoreContext;
 use crate::metrics;
-use crate::node_engine::NodeEngine;
 use crate::shutdown::ShutdownPhase;
 
 /// Interval at which the `max_ts` limit is refreshed.
@@ -108,7 +108,7 @@ pub struct HeartbeatSources {
 }
 
 /// Starts the heartbeats of `store`. No client may have raised `max_ts` yet.
-pub fn start_heartbeats<N: NodeEngine>(store: &StoreContext<'_, N>, sources: HeartbeatSources) {
+pub fn start_heartbeats<E: KvEngine>(store: &StoreContext<'_, E>, sources: HeartbeatSources) {
     let node = store.node;
     let runtime = &node.runtime;
 
@@ -160,11 +160,11 @@ pub fn start_heartbeats<N: NodeEngine>(store: &StoreContext<'_, N>, sources: Hea
 }
 
 /// The state shared by the three loops.
-pub(crate) struct Heartbeats<N> {
+pub(crate) struct Heartbeats<E: KvEngine> {
     /// The id of this store.
     pub(crate) store_id: u64,
     /// The source of store statistics and region state.
-    pub(crate) regions: N,
+    pub(crate) regions: RaftEngine<E>,
     /// The directory whose file system holds the data, if there is one.
     pub(crate) data_dir: Option<PathBuf>,
     /// Space that the store may use; 0 for the whole disk.
@@ -204,7 +204,7 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) resend_regions: Notify,
 }
 
-impl<N: NodeEngine> Heartbeats<N> {
+impl<E: KvEngine> Heartbeats<E> {
     /// Starts the loops; the first heartbeats are sent immediately.
     pub(crate) fn start(self) {
         self.concurrency.set_limit_source(self.limit_source());
@@ -275,8 +275,9 @@ impl<N: NodeEngine> Heartbeats<N> {
             self.resend_regions.notify_one();
             result = self.pd.store_heartbeat(stats).await;
         }
-        match (result, self.regions.store_meta()) {
-            (Ok(response), Some(meta)) => {
+        match result {
+            Ok(response) => {
+                let meta = self.regions.meta();
                 meta.set_cluster_version(response.get_cluster_version());
                 if let Some(preferences) = LeaderPreferences::of(&response) {
                     meta.set_leader_preferences(preferences.into_ranges());
@@ -286,12 +287,11 @@ impl<N: NodeEngine> Heartbeats<N> {
                     meta.set_stores(&self.pd.get_all_stores(true).await.unwrap_or_default());
                 }
             }
-            (Ok(_), None) => {}
-            (Err(error @ pd_client::Error::StoreTombstone(_)), _) if self.registered.is_some() => {
+            Err(error @ pd_client::Error::StoreTombstone(_)) if self.registered.is_some() => {
                 removal::stop_serving(&self.regions).await;
                 tracing::warn!(%error, "store was removed from the cluster and does not serve");
             }
-            (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
+            Err(error) => tracing::warn!(%error, "failed to send store heartbeat"),
         }
     }
 
@@ -321,9 +321,7 @@ impl<N: NodeEngine> Heartbeats<N> {
         stats.set_start_time(u32::try_from(started).unwrap_or(u32::MAX));
         stats.mut_interval().set_start_timestamp(last);
         stats.mut_interval().set_end_timestamp(now);
-        if let Some(meta) = self.regions.store_meta() {
-            meta.fill_store_stats(&mut stats);
-        }
+        self.regions.meta().fill_store_stats(&mut stats);
         self.regions.report_traffic(&mut stats);
         self.warnings().attach(&mut stats);
         fill_space(
@@ -346,8 +344,7 @@ impl<N: NodeEngine> Heartbeats<N> {
 
     fn warnings(&self) -> StoreWarnings {
         let lost_writes = raftstore::old_copy::regions_with_lost_writes(self.regions.kv_engine());
-        let meta = self.regions.store_meta();
-        let stalls = meta.map(|meta| meta.stall_report()).unwrap_or_default();
+        let stalls = self.regions.meta().stall_report();
 
         let mut feeds = self
             .feed_reports
@@ -376,18 +373,16 @@ impl<N: NodeEngine> Heartbeats<N> {
         let mut sends_all = false;
         for round in 0.. {
             let now = self.runtime.clock.unix_millis() / 1000;
-            if self.regions.store_meta().is_none() {
-                self.send_region_heartbeats(None, (last, now)).await;
-            }
             let due = match sends_all {
                 true => self.regions.led_regions(),
                 false => self.regions.regions_to_report(round),
             };
             for page in due.chunks(REGIONS_PAGE) {
-                self.send_region_heartbeats(Some(page.to_vec()), (last, now))
-                    .await;
+                self.send_region_heartbeats(page, last, now).await;
                 // The region event may have been handled before the heartbeat was queued.
-                let lost = page.iter().filter(|id| !self.regions.leads(**id));
+                let lost = page
+                    .iter()
+                    .filter(|id| self.regions.leading(**id).is_none());
                 lost.for_each(|region_id| self.pd.forget_region(*region_id));
             }
             last = now;
@@ -400,8 +395,12 @@ impl<N: NodeEngine> Heartbeats<N> {
         }
     }
 
-    async fn send_region_heartbeats(&self, of: Option<Vec<u64>>, (start, end): (u64, u64)) {
-        for mut report in self.regions.region_reports(of).await {
+    async fn send_region_heartbeats(&self, region_ids: &[u64], start: u64, end: u64) {
+        for mut report in self
+            .regions
+            .region_heartbeats(Some(region_ids.to_vec()))
+            .await
+        {
             // A report with traffic has the interval in which that was counted.
             if !report.has_interval() {
                 report.mut_interval().set_start_timestamp(start);
@@ -467,7 +466,7 @@ impl<N: NodeEngine> Heartbeats<N> {
 
 /// Sets the capacity and the used and available space. A `capacity` of 0 is the whole disk.
 pub(crate) fn fill_space(
-    regions: &impl NodeEngine,
+    regions: &RaftEngine<impl KvEngine>,
     data_dir: Option<&Path>,
     capacity: u64,
     stats: &mut pdpb::StoreStats,

@@ -6,16 +6,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine_traits::KvEngine;
 use futures::future::select;
 use node_config::{LoadSplitConfig, NodeConfig};
 use parking_lot::Mutex;
-use raftkv::LoadThresholds;
+use raftkv::{LoadThresholds, RaftEngine};
 use runtime::{Runtime, Shutdown};
 use yatp::Pool;
 
 use self::saturation::{Saturation, StoreLoad};
 use crate::context::StoreContext;
-use crate::node_engine::NodeEngine;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,7 +30,7 @@ const THRESHOLD_DIVISOR_MAX: u64 = 10;
 const RATIO_FOR_MOST_PARTS: u64 = 4;
 
 /// Starts to split hot regions whenever the store is saturated.
-pub fn start_load_split<N: NodeEngine>(store: &StoreContext<'_, N>, read_pool: &Pool) {
+pub fn start_load_split<E: KvEngine>(store: &StoreContext<'_, E>, read_pool: &Pool) {
     let node = store.node;
     let settings_of = |config: &NodeConfig| {
         let thresholds = configured_thresholds(&config.split);
@@ -84,9 +84,9 @@ fn thresholds_for(
 }
 
 /// Runs checks until `stop`. Each check calls `thresholds` once, with
-/// [`NodeEngine::dominant_read_rate`].
-pub(crate) fn spawn_checks<N: NodeEngine>(
-    regions: N,
+/// [`RaftEngine::dominant_read_rate`].
+pub(crate) fn spawn_checks<E: KvEngine>(
+    regions: RaftEngine<E>,
     mut thresholds: impl FnMut(Option<u64>) -> LoadThresholds + Send + 'static,
     runtime: &Runtime,
     stop: Shutdown,

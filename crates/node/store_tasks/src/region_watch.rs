@@ -17,20 +17,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
+use engine_traits::KvEngine;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use futures::future::{Either, pending, select};
-use futures::stream::{self, Stream};
 use futures::{FutureExt as _, StreamExt as _};
 use kv::region_error;
 use kvproto::pdpb::RegionHeartbeatResponse;
 use lock_manager::{Detector, Role};
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
 
 use self::rejected_steps::RejectedSteps;
 use crate::context::StoreContext;
-use crate::node_engine::{NodeEngine, RegionEvent};
+use crate::region_event::RegionEvent;
 
 /// Delay before a failed TSO request is retried.
 const RETRY: Duration = Duration::from_millis(100);
@@ -39,9 +40,9 @@ const RETRY: Duration = Duration::from_millis(100);
 const SPLIT_REPORT_MAX: Duration = Duration::from_secs(1);
 
 /// Starts to handle the region events of `store`, and the operator steps from PD.
-pub fn start_region_watch<N: NodeEngine, F: KvFormat>(
-    store: &StoreContext<'_, N>,
-    storage: &Storage<N, Detector, F>,
+pub fn start_region_watch<E: KvEngine, F: KvFormat>(
+    store: &StoreContext<'_, E>,
+    storage: &Storage<RaftEngine<E>, Detector, F>,
     detector: &Detector,
     events: UnboundedReceiver<RegionEvent>,
 ) {
@@ -52,8 +53,8 @@ pub fn start_region_watch<N: NodeEngine, F: KvFormat>(
 }
 
 /// The task that handles region events and operator steps.
-pub(crate) struct RegionWatch<N: NodeEngine, F: KvFormat> {
-    storage: Storage<N, Detector, F>,
+pub(crate) struct RegionWatch<E: KvEngine, F: KvFormat> {
+    storage: Storage<RaftEngine<E>, Detector, F>,
     detector: Detector,
     pd: Arc<dyn PdClient>,
     runtime: Runtime,
@@ -61,9 +62,9 @@ pub(crate) struct RegionWatch<N: NodeEngine, F: KvFormat> {
     rejected: Arc<RejectedSteps>,
 }
 
-impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
+impl<E: KvEngine, F: KvFormat> RegionWatch<E, F> {
     pub(crate) fn new(
-        storage: &Storage<N, Detector, F>,
+        storage: &Storage<RaftEngine<E>, Detector, F>,
         detector: &Detector,
         pd: Arc<dyn PdClient>,
         runtime: &Runtime,
@@ -80,13 +81,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
     }
 
     /// Handles events until the node stops.
-    pub(crate) fn start(self, mut events: UnboundedReceiver<RegionEvent>) {
-        let first = match events.next().now_or_never() {
-            // The engine sends no events: this store always leads its regions.
-            Some(None) => return,
-            Some(first) => first,
-            None => None,
-        };
+    pub(crate) fn start(self, events: UnboundedReceiver<RegionEvent>) {
         // A joining store has no region, so no event would make its detector a follower.
         self.detector.set_role(Role::Follower);
         let (steps, step_rx) = unbounded();
@@ -96,13 +91,12 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                 let _ = steps.unbounded_send(step);
             }));
         let spawner = self.runtime.spawner.clone();
-        let events = stream::iter(first).chain(events);
         drop(spawner.spawn(self.run(events, step_rx)));
     }
 
     async fn run(
         self,
-        mut events: impl Stream<Item = RegionEvent> + Unpin,
+        mut events: UnboundedReceiver<RegionEvent>,
         mut steps: UnboundedReceiver<RegionHeartbeatResponse>,
     ) {
         let stop = self.shutdown.clone();
@@ -137,7 +131,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
 
     fn execute_step(&self, step: RegionHeartbeatResponse) {
         let region_id = step.get_region_id();
-        let done = self.storage.engine().carry_out(step);
+        let done = self.storage.engine().execute_operator_step(step);
         let rejected = self.rejected.clone();
         drop(self.runtime.spawner.spawn(async move {
             match done.await {
@@ -199,7 +193,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
             return;
         }
         let changed = changed.into_iter().collect();
-        for report in self.storage.engine().region_reports(Some(changed)).await {
+        for report in self.storage.engine().region_heartbeats(Some(changed)).await {
             if let Err(error) = self.pd.region_heartbeat(report) {
                 tracing::warn!(%error, "failed to send region heartbeat");
             }
@@ -213,14 +207,14 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
     }
 
     fn on_leader_lost(&self, region_id: u64) {
-        if let Some(region) = self.storage.engine().region_by_id(region_id) {
+        if let Some(region) = self.storage.engine().region(region_id) {
             let reason = region_error::not_leader(region_id, None);
             self.storage.leader_left(&region, &reason);
         }
     }
 
     fn is_first(&self, region_id: u64) -> bool {
-        let region = self.storage.engine().region_by_id(region_id);
+        let region = self.storage.engine().region(region_id);
         region.is_some_and(|region| region.get_start_key().is_empty())
     }
 
@@ -232,7 +226,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
         let engine = self.storage.engine();
         let version = |id: &u64| {
             engine
-                .region_by_id(*id)
+                .region(*id)
                 .unwrap_or_default()
                 .get_region_epoch()
                 .get_version()

@@ -5,25 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
+use engine_traits::KvEngine;
 use futures::future::select;
+use kv::Engine as _;
 use lock_manager::Detector;
 use node_config::ResolvedTsConfig;
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
 use tokio::sync::watch;
 
 use crate::context::StoreContext;
 use crate::metrics;
-use crate::node_engine::NodeEngine;
 
 /// Timeout of each call to PD.
 const PD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts to advance the resolved timestamps of `store`, if its regions have any.
-pub fn start_resolved_ts<N: NodeEngine, F: KvFormat>(
-    store: &StoreContext<'_, N>,
-    storage: &Storage<N, Detector, F>,
+/// Starts to advance the resolved timestamps of `store`, unless that is turned off.
+pub fn start_resolved_ts<E: KvEngine, F: KvFormat>(
+    store: &StoreContext<'_, E>,
+    storage: &Storage<RaftEngine<E>, Detector, F>,
 ) {
     let node = store.node;
     let rounds = ResolvedTs {
@@ -41,14 +43,14 @@ pub fn start_resolved_ts<N: NodeEngine, F: KvFormat>(
     }
 }
 
-pub(crate) struct ResolvedTs<N: NodeEngine, F: KvFormat> {
+pub(crate) struct ResolvedTs<E: KvEngine, F: KvFormat> {
     pub(crate) store_id: u64,
-    pub(crate) storage: Storage<N, Detector, F>,
+    pub(crate) storage: Storage<RaftEngine<E>, Detector, F>,
     pub(crate) pd: Arc<dyn PdClient>,
     pub(crate) runtime: Runtime,
 }
 
-impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
+impl<E: KvEngine, F: KvFormat> ResolvedTs<E, F> {
     /// Runs rounds until `stop`, on a thread of their own: they may read from disk. Returns the
     /// sender of a new interval, or `None` if this store runs no rounds.
     pub(crate) fn start(
@@ -56,7 +58,7 @@ impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
         config: &ResolvedTsConfig,
         stop: Shutdown,
     ) -> Option<watch::Sender<Duration>> {
-        if !config.enable || self.storage.engine().store_meta().is_none() {
+        if !config.enable {
             return None;
         }
 
@@ -92,10 +94,7 @@ impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
 
         let regions = self.storage.engine();
         let broadcasts = |start_ts| self.storage.broadcast_min_commit_ts(start_ts);
-        match regions.raft_engine() {
-            Some(engine) => engine.advance_resolved_ts_with(now, &broadcasts),
-            None => regions.advance_resolved_ts(now),
-        }
+        regions.advance_resolved_ts_with(now, &broadcasts);
 
         let safe_ts = regions.safe_ts(b"", b"");
         if !safe_ts.is_zero() {

@@ -17,7 +17,6 @@ use kvproto::raft_serverpb::PeerState;
 use runtime::Runtime;
 
 use crate::context::StoreContext;
-use crate::node_engine::NodeEngine;
 use crate::shutdown::ShutdownPhase;
 
 /// The first pass leaves the disk to the recovery after a start for this long.
@@ -30,7 +29,7 @@ const STEP_BYTES: u64 = 1 << 20;
 const METADATA_BYTES: u64 = 128 << 10;
 
 /// Starts the scrub, unless it is turned off.
-pub fn start_scrub<N: NodeEngine>(store: &StoreContext<'_, N>) {
+pub fn start_scrub<E: KvEngine>(store: &StoreContext<'_, E>) {
     let node = store.node;
     let interval = store.config.scrub_interval();
     if interval.is_zero() {

@@ -7,23 +7,20 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine_traits::KvEngine;
 use futures::future::select;
 
 use crate::context::StoreContext;
-use crate::node_engine::NodeEngine;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts to respond to the stale peer checks of the store's replicas.
-pub fn start_stale_peer_checks<N: NodeEngine>(store: &StoreContext<'_, N>) {
-    let Some(engine) = store.regions.raft_engine() else {
-        return;
-    };
+pub fn start_stale_peer_checks<E: KvEngine>(store: &StoreContext<'_, E>) {
     let runtime = &store.node.runtime;
     let stop = store.node.tasks_stop();
     let pd = store.dyn_pd();
-    let meta = Arc::clone(engine.meta());
-    let inbox = engine.inbox();
+    let meta = Arc::clone(store.regions.meta());
+    let inbox = store.regions.inbox();
     let timer = runtime.timer.clone();
 
     let respond = async move {

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use api_version::KvFormat;
 use concurrency_manager::TsoView;
+use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use node_config::Config;
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
 use tokio::sync::Notify;
@@ -16,16 +18,16 @@ use tokio::sync::Notify;
 use crate::control::{Control, ControlHandler};
 use crate::heartbeat::{Heartbeats, Intervals};
 use crate::load_split;
-use crate::node_engine::{NodeEngine, RegionEvent};
+use crate::region_event::RegionEvent;
 use crate::region_watch::RegionWatch;
 use crate::resolved_ts::ResolvedTs;
 
 /// The parts of a store that exchange state with PD.
-pub struct PdWiring<'a, N: NodeEngine, F: KvFormat> {
+pub struct PdWiring<'a, E: KvEngine, F: KvFormat> {
     /// The store's id.
     pub store_id: u64,
     /// The transaction layer over the store's regions.
-    pub storage: &'a Storage<N, Detector, F>,
+    pub storage: &'a Storage<RaftEngine<E>, Detector, F>,
     /// The deadlock detector of `storage`.
     pub detector: &'a Detector,
     /// The PD client.
@@ -34,7 +36,7 @@ pub struct PdWiring<'a, N: NodeEngine, F: KvFormat> {
     pub events: UnboundedReceiver<RegionEvent>,
 }
 
-impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
+impl<E: KvEngine, F: KvFormat> PdWiring<'_, E, F> {
     /// Returns the handler of the store's control requests. `leaving` marks the store as stopping.
     pub fn control(&self, runtime: &Runtime, leaving: Shutdown) -> ControlHandler {
         Control::of(self.storage, runtime, leaving).into_handler()

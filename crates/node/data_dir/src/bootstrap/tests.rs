@@ -59,9 +59,7 @@ impl Cluster {
         let mut store = metapb::Store::default();
         store.set_address("127.0.0.1:20160".to_owned());
         store.set_version(node_config::COMPATIBLE_VERSION.to_owned());
-        let identity = block_on(bootstrap(engine, &self.client, &mut store, format))?;
-        // Like an unreplicated engine, require a region.
-        local_region(&identity).map(|_| identity)
+        block_on(bootstrap(engine, &self.client, &mut store, format))
     }
 }
 
@@ -155,11 +153,8 @@ fn a_store_that_lost_the_race_drops_its_region() {
     let engine = MemEngine::new();
     identify(&engine, cluster.client.cluster_id(), 4711);
     let region = block_on(prepare_region(&engine, &cluster.client, 4711)).unwrap();
-    let error = cluster.bootstrap(&engine).unwrap_err();
-    assert!(
-        matches!(error, Error::NoRegion { store_id: 4711, .. }),
-        "{error}"
-    );
+    let identity = cluster.bootstrap(&engine).unwrap();
+    assert_eq!((identity.store_id, identity.region.get_id()), (4711, 0));
     assert_eq!(
         engine
             .get(Cf::Default, keys::PREPARE_BOOTSTRAP_KEY)
@@ -168,20 +163,6 @@ fn a_store_that_lost_the_race_drops_its_region() {
     );
     let state = keys::region_state_key(region.get_id());
     assert_eq!(engine.get(Cf::Raft, &state).unwrap(), None);
-}
-
-#[test]
-fn second_store_cannot_join_without_replication() {
-    let cluster = Cluster::new();
-    cluster.bootstrap(&MemEngine::new()).unwrap();
-    let error = cluster
-        .bootstrap(&MemEngine::new())
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("without replication a second store cannot join"),
-        "{error}"
-    );
 }
 
 #[test]

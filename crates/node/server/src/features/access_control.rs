@@ -8,6 +8,7 @@ use client::ToolClient;
 use cluster_control::access_policy::AccessReport;
 use cluster_control::{Error as CallError, GrpcControl, access_policy};
 use data_dir::DataDir;
+use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb::LockInfo;
@@ -43,7 +44,7 @@ pub(crate) fn open_gate(
 }
 
 /// Serves the calls through which the PD leader sends the policy.
-pub(super) fn start<N>(store: &StoreContext<'_, N>, services: &mut Services) {
+pub(super) fn start(store: &StoreContext<'_, RocksEngine>, services: &mut Services) {
     let cluster_id = store.identity.cluster_id;
     let gate = Gate::of(&store.node.security);
     let runtime = store.node.runtime.clone();

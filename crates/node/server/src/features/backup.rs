@@ -4,16 +4,13 @@ use std::sync::Arc;
 
 use backup::{BackupParts, BackupService};
 use futures::FutureExt as _;
-use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use security::Gate;
-use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};
 
-pub(super) fn start<N: NodeEngine>(
-    context: &FeatureContext<'_, N>,
-    engine: &RaftEngine<N::Kv>,
+pub(super) fn start(
+    context: &FeatureContext<'_>,
     staged_ssts: &Arc<StagedSsts>,
     services: &mut Services,
 ) {
@@ -28,7 +25,7 @@ pub(super) fn start<N: NodeEngine>(
     };
 
     let parts = BackupParts {
-        engine: engine.clone(),
+        engine: store.regions.clone(),
         concurrency: store.concurrency.clone(),
         pd: store.pd.clone(),
         temp: staged_ssts.clone(),

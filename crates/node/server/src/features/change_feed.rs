@@ -6,10 +6,9 @@ use api_version::ApiVersion;
 use cdc::ChangeDataService;
 use change_feed::{Hub, HubParts, Limits};
 use data_dir::RememberedGaps;
+use engine_rocks::RocksEngine;
 use node_config::{CdcConfig, Result, sys};
-use raftkv::RaftEngine;
 use security::Gate;
-use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};
 
@@ -20,17 +19,16 @@ const THREADS_MAX: usize = 8;
 
 /// Returns the source of the changes, for other consumers. It must run before the node accepts a
 /// range deletion or an ingest.
-pub(super) fn start<N: NodeEngine>(
-    context: &FeatureContext<'_, N>,
-    engine: &RaftEngine<N::Kv>,
+pub(super) fn start(
+    context: &FeatureContext<'_>,
     services: &mut Services,
-) -> Result<Hub<N::Kv>> {
+) -> Result<Hub<RocksEngine>> {
     let store = context.store;
     let node = store.node;
 
     let api_version = store.config.storage.format();
     let parts = HubParts {
-        engine: engine.clone(),
+        engine: store.regions.clone(),
         concurrency: store.concurrency.clone(),
         api_version,
         causal_ts: (api_version == ApiVersion::V2).then(|| context.causal_ts.clone()),

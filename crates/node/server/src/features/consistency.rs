@@ -5,22 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion};
+use concurrency_manager::ConcurrencyManager;
+use engine_rocks::RocksEngine;
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use gc::{Horizon, hash_live_data};
 use grpcio::{RpcStatus, RpcStatusCode};
+use node_config::Config;
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use raftstore::{ConsistencyReport, RegionHasher};
-use runtime::{Runtime, Shutdown};
-use store_tasks::NodeEngine;
-
-use crate::regions::EngineContext;
+use runtime::{Clock, Runtime, Shutdown};
 
 /// Returns the hasher that leaves out what GC may have removed.
-pub(crate) fn hasher<E: KvEngine>(context: &EngineContext<E>) -> RegionHasher<E::Snapshot> {
-    let format = context.config.storage.format();
-    let safe_point = context.concurrency.safe_point().clone();
-    let clock = context.runtime.clock.clone();
+pub(crate) fn hasher(
+    config: &Config,
+    concurrency: &ConcurrencyManager,
+    clock: Clock,
+) -> RegionHasher<<RocksEngine as KvEngine>::Snapshot> {
+    let format = config.storage.format();
+    let safe_point = concurrency.safe_point().clone();
+
     Arc::new(move |view, region, context| {
         let Some(horizon) = Horizon::from_bytes(context) else {
             return Ok(None);
@@ -39,12 +44,12 @@ pub(crate) fn hasher<E: KvEngine>(context: &EngineContext<E>) -> RegionHasher<E:
 
 /// Starts consistency checks of the regions that this store leads.
 #[derive(Clone)]
-pub(crate) struct Checker<N> {
-    pub(crate) regions: N,
+pub(crate) struct Checker {
+    pub(crate) regions: RaftEngine<RocksEngine>,
     pub(crate) pd: Arc<dyn PdClient>,
 }
 
-impl<N: NodeEngine> Checker<N> {
+impl Checker {
     /// Succeeds if all replicas of a region have the same hash.
     pub(crate) async fn check(&self, region_id: u64) -> Result<(), RpcStatus> {
         let failed = |code, error: String| RpcStatus::with_message(code, error);
@@ -53,10 +58,6 @@ impl<N: NodeEngine> Checker<N> {
         let check = self
             .regions
             .check_consistency(region_id, Horizon(now).to_bytes());
-        let Some(check) = check else {
-            let text = "this store does not replicate its regions".to_owned();
-            return Err(failed(RpcStatusCode::UNIMPLEMENTED, text));
-        };
         match check.await {
             Ok(report) => verdict(&report),
             Err(error) => Err(failed(

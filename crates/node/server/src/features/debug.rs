@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine};
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, UnarySink};
 use kvproto::debugpb::{
@@ -14,13 +15,13 @@ use kvproto::debugpb::{
     RegionConsistencyCheckResponse, create_debug,
 };
 use runtime::Runtime;
-use store_tasks::{NodeEngine, StoreContext};
+use store_tasks::StoreContext;
 
 use super::Services;
 use super::consistency::Checker;
 
 /// Starts the periodic consistency checks, and serves those on request.
-pub(super) fn start<N: NodeEngine>(store: &StoreContext<'_, N>, services: &mut Services) {
+pub(super) fn start(store: &StoreContext<'_, RocksEngine>, services: &mut Services) {
     let runtime = &store.node.runtime;
     let checker = Checker {
         regions: store.regions.clone(),
@@ -43,8 +44,8 @@ pub(super) fn start<N: NodeEngine>(store: &StoreContext<'_, N>, services: &mut S
 }
 
 #[derive(Clone)]
-struct DebugService<N> {
-    checker: Checker<N>,
+struct DebugService {
+    checker: Checker,
     runtime: Runtime,
     is_compacting: Arc<AtomicBool>,
 }
@@ -98,7 +99,7 @@ impl TryFrom<CompactRequest> for Compaction {
     }
 }
 
-impl<N: NodeEngine> DebugService<N> {
+impl DebugService {
     async fn run(self, request: CompactRequest) -> Result<CompactResponse, RpcStatus> {
         let compaction = Compaction::try_from(request)?;
         let rpc_error = |code, text: String| RpcStatus::with_message(code, text);
@@ -142,7 +143,7 @@ fn compact<E: KvEngine>(engine: &E, compaction: &Compaction) -> engine_traits::R
     blob_rewrite
 }
 
-impl<N: NodeEngine> Debug for DebugService<N> {
+impl Debug for DebugService {
     fn compact(
         &mut self,
         ctx: RpcContext<'_>,

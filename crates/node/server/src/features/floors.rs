@@ -10,7 +10,6 @@ use futures::FutureExt as _;
 use node_config::Result;
 use pd_group::Host as _;
 use runtime::{Clock, Runtime};
-use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};
 use crate::status::NodeState;
@@ -34,7 +33,7 @@ pub(crate) async fn cover_stored_timestamps(node: &NodeState, clock: &Clock) {
 }
 
 /// Serves the floors, for which a starting PD asks.
-pub(super) fn start<N: NodeEngine>(context: &FeatureContext<'_, N>, services: &mut Services) {
+pub(super) fn start(context: &FeatureContext<'_>, services: &mut Services) {
     let engine = context.store.regions.kv_engine().clone();
     let state = context.state.clone();
     let runtime = context.store.node.runtime.clone();

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use data_dir::format_mark;
-use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use sst_importer::{Importer, ImporterParts};
-use store_tasks::NodeEngine;
 
 use super::{FeatureContext, Services};
 
-pub(super) fn start<N: NodeEngine>(
-    context: &FeatureContext<'_, N>,
-    engine: &RaftEngine<N::Kv>,
+pub(super) fn start(
+    context: &FeatureContext<'_>,
     staged_ssts: &Arc<StagedSsts>,
     services: &mut Services,
 ) {
@@ -20,7 +17,7 @@ pub(super) fn start<N: NodeEngine>(
     let node = context.store.node;
 
     let parts = ImporterParts {
-        engine: engine.clone(),
+        engine: context.store.regions.clone(),
         staged: staged_ssts.clone(),
         api_version: config.storage.format(),
         policy: context.storage_policy(),

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use cluster_control::{KEYSPACES_WITH_DATA, rpc};
+use engine_rocks::RocksEngine;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use futures::FutureExt as _;
 use runtime::Runtime;
-use store_tasks::{NodeEngine, StoreContext};
+use store_tasks::StoreContext;
 
 use super::Services;
 
@@ -14,7 +15,7 @@ use super::Services;
 const MODES: [u8; 2] = *b"rx";
 const ID_MAX: u32 = (1 << 24) - 1;
 
-pub(super) fn start<N: NodeEngine>(store: &StoreContext<'_, N>, services: &mut Services) {
+pub(super) fn start(store: &StoreContext<'_, RocksEngine>, services: &mut Services) {
     let engine = store.regions.kv_engine().clone();
     let runtime = store.node.runtime.clone();
 

@@ -1,17 +1,17 @@
 //! The store's part of a log backup: it follows the task in PD, unless that is disabled.
 
 use change_feed::Hub;
+use engine_rocks::RocksEngine;
 use log_backup::{LogBackup, LogBackupParts, Settings};
 use node_config::LogBackupConfig;
 use security::Gate;
-use store_tasks::NodeEngine;
 
 use super::access_control::own_client_config;
 use super::{FeatureContext, Services};
 
-pub(super) fn start<N: NodeEngine>(
-    context: &FeatureContext<'_, N>,
-    changes: Hub<N::Kv>,
+pub(super) fn start(
+    context: &FeatureContext<'_>,
+    changes: Hub<RocksEngine>,
     services: &mut Services,
 ) {
     let store = context.store;

@@ -19,18 +19,19 @@ mod range_count;
 
 use std::sync::Arc;
 
+use engine_rocks::RocksEngine;
 use external_storage::Policy;
 use node_config::Result;
 use resource_control::BackgroundLimits;
 use storage::CausalTs;
-use store_tasks::{FeedReports, NodeEngine, StoreContext};
+use store_tasks::{FeedReports, StoreContext};
 
 use crate::grpc::ServiceFactory;
 use crate::status::NodeState;
 
 /// What a feature may use.
-pub(crate) struct FeatureContext<'a, N> {
-    pub(crate) store: &'a StoreContext<'a, N>,
+pub(crate) struct FeatureContext<'a> {
+    pub(crate) store: &'a StoreContext<'a, RocksEngine>,
     /// What the status server reports.
     pub(crate) state: &'a Arc<NodeState>,
     /// The source of versions for the raw writes of API V2.
@@ -39,7 +40,7 @@ pub(crate) struct FeatureContext<'a, N> {
     pub(crate) feed_reports: &'a FeedReports,
 }
 
-impl<N> FeatureContext<'_, N> {
+impl FeatureContext<'_> {
     /// Returns the external storages that clients may name.
     fn storage_policy(&self) -> Policy {
         Policy {
@@ -61,10 +62,7 @@ impl Services {
 
 /// Starts the features, and adds their services to those of the client port. The store accepts no
 /// request yet.
-pub(crate) fn start_all<N: NodeEngine>(
-    context: &FeatureContext<'_, N>,
-    services: &mut Services,
-) -> Result<()> {
+pub(crate) fn start_all(context: &FeatureContext<'_>, services: &mut Services) -> Result<()> {
     let store = context.store;
 
     let runtime = store.node.runtime.clone();
@@ -75,18 +73,13 @@ pub(crate) fn start_all<N: NodeEngine>(
     floors::start(context, services);
     range_count::start(store, services);
 
-    // The other features need replicated regions.
-    let Some(engine) = store.regions.raft_engine() else {
-        return Ok(());
-    };
-
-    if let Some(staged_ssts) = engine.meta().staged_ssts() {
-        import::start(context, engine, staged_ssts, services);
-        backup::start(context, engine, staged_ssts, services);
+    if let Some(staged_ssts) = store.regions.meta().staged_ssts() {
+        import::start(context, staged_ssts, services);
+        backup::start(context, staged_ssts, services);
         keyspace_data::start(store, services);
     }
 
-    let changes = change_feed::start(context, engine, services)?;
+    let changes = change_feed::start(context, services)?;
     log_backup::start(context, changes, services);
     Ok(())
 }

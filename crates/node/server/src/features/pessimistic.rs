@@ -1,12 +1,10 @@
 //! Node support for pessimistic transactions: the deadlock detector, its connection to the detector
 //! leader on another store, and the related settings.
-//!
-//! Without replication a store holds every region, including the one with the empty key, so it
-//! detects all deadlocks itself.
 
 use std::sync::Arc;
 
 use api_version::KvFormat;
+use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use grpcio::Environment;
 use kv::in_memory_locks::LockTableLimits;
@@ -14,10 +12,11 @@ use kvproto::deadlock::create_deadlock;
 use lock_manager::{Detector, DetectorLimits, Role};
 use online_config::ReadableSize;
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use security::{Dial, Recipient};
 use service::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
 use storage::Storage;
-use store_tasks::{NodeEngine, StoreContext};
+use store_tasks::StoreContext;
 
 use super::Services;
 
@@ -26,7 +25,7 @@ use super::Services;
 const QUEUED_MAX: usize = 4096;
 
 /// Creates the store's deadlock detector.
-pub(crate) fn detector<N>(store: &StoreContext<'_, N>, env: Arc<Environment>) -> Detector {
+pub(crate) fn detector(store: &StoreContext<'_, RocksEngine>, env: Arc<Environment>) -> Detector {
     let config = store.config.pessimistic_txn();
     let security = store.node.security.clone();
     let pd = store.dyn_pd();
@@ -66,9 +65,9 @@ pub(crate) fn add_service(detector: &Detector, services: &mut Services) {
 }
 
 /// Applies `[pessimistic-txn]` to the storage and the detector, now and after each change.
-pub(crate) fn follow_settings<N: NodeEngine, F: KvFormat>(
-    store: &StoreContext<'_, N>,
-    storage: &Storage<N, Detector, F>,
+pub(crate) fn follow_settings<F: KvFormat>(
+    store: &StoreContext<'_, RocksEngine>,
+    storage: &Storage<RaftEngine<RocksEngine>, Detector, F>,
     detector: &Detector,
 ) {
     apply(&store.config.pessimistic_txn(), storage, detector);
@@ -81,9 +80,9 @@ pub(crate) fn follow_settings<N: NodeEngine, F: KvFormat>(
     });
 }
 
-fn apply<N: NodeEngine, F: KvFormat>(
+fn apply<F: KvFormat>(
     config: &lock_manager::Config,
-    storage: &Storage<N, Detector, F>,
+    storage: &Storage<RaftEngine<RocksEngine>, Detector, F>,
     detector: &Detector,
 ) {
     let wait_ttl = config.wait_for_lock_timeout.0;

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use api_version::ApiVersion;
 use cluster_control::range_count::{Bounds, PATH, RangeCount};
 use cluster_control::rpc;
+use engine_rocks::RocksEngine;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot};
 use futures::FutureExt as _;
 use runtime::{Runtime, Shutdown};
 use storage::destroyed_ranges;
-use store_tasks::{NodeEngine, StoreContext};
+use store_tasks::StoreContext;
 use txn_types::{Key, KeyRange, Lock, TimeStamp, WriteRef};
 
 use super::Services;
@@ -17,7 +18,7 @@ use super::Services;
 /// The first byte of a raw key under API V2.
 const RAW_MODE: u8 = b'r';
 
-pub(super) fn start<N: NodeEngine>(store: &StoreContext<'_, N>, services: &mut Services) {
+pub(super) fn start(store: &StoreContext<'_, RocksEngine>, services: &mut Services) {
     let engine = store.regions.kv_engine().clone();
     let api_version = store.config.storage.format();
     let runtime = store.node.runtime.clone();

@@ -66,9 +66,8 @@ pub(crate) struct ClusterLinks {
     pub(crate) forward_targets: Arc<dyn ForwardTargets>,
     pub(crate) access_control: AccessControl,
     pub(crate) grpc_yield: GrpcYield,
-    /// `None` if the regions are not replicated.
-    pub(crate) raft_inbox: Option<Arc<dyn RaftInbox>>,
-    pub(crate) snapshot_inbox: Option<Arc<dyn SnapshotInbox>>,
+    pub(crate) raft_inbox: Arc<dyn RaftInbox>,
+    pub(crate) snapshot_inbox: Arc<dyn SnapshotInbox>,
     pub(crate) data_files: DataFiles,
     /// Holds the snapshots that are being received.
     pub(crate) snapshot_dir: PathBuf,
@@ -78,22 +77,18 @@ pub(crate) struct ClusterLinks {
 impl ClusterLinks {
     pub(super) fn attach_to<E: Engine, L: LockManager, F: KvFormat>(
         self,
-        mut service: Service<E, L, F>,
+        service: Service<E, L, F>,
         runtime: &Runtime,
     ) -> Result<Service<E, L, F>> {
-        if let Some(inbox) = self.raft_inbox {
-            service = service.with_raft_inbox(inbox);
-        }
-        if let Some(inbox) = self.snapshot_inbox {
-            let path = self.snapshot_dir;
-            service = service
-                .with_data_files(self.data_files)
-                .with_snapshot_inbox(inbox, path.clone(), runtime)
-                .map_err(|error| Error::DataDir {
-                    path,
-                    reason: format!("cannot be emptied: {error}"),
-                })?;
-        }
+        let path = self.snapshot_dir;
+        let service = service
+            .with_raft_inbox(self.raft_inbox)
+            .with_data_files(self.data_files)
+            .with_snapshot_inbox(self.snapshot_inbox, path.clone(), runtime)
+            .map_err(|error| Error::DataDir {
+                path,
+                reason: format!("cannot be emptied: {error}"),
+            })?;
 
         let service = service
             .with_forwarding(self.forward_targets)

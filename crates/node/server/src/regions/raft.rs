@@ -1,105 +1,130 @@
 //! Starts the regions that Raft replicates: a [`raftkv::RaftEngine`] with its log, its transport,
 //! and PD for the ids of splits.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use data_dir::{format_mark, raft_log_error, raftstore_error};
-use engine_traits::KvEngine;
-use node_config::{Config, RaftEngineConfig, Result, sys};
+use concurrency_manager::ConcurrencyManager;
+use data_dir::{Identity, format_mark, raft_log_error, raftstore_error};
+use data_files::DataFiles;
+use engine_rocks::RocksEngine;
+use futures::channel::mpsc::UnboundedSender;
+use grpcio::Environment;
+use kv::OnFatal;
+use node_config::{Config, Error, NodeConfig, RaftEngineConfig, Result, sys};
+use pd_client::PdClient;
 use raft_log_engine::{CachedLog, LogOwner, RaftLog, TimedLog, open_log};
 use raftkv::{Inbox, Options, RaftEngine, Start};
 use raftstore::open_staged_ssts;
-use store_tasks::{PdSplitIds, metrics};
+use store_tasks::{NodeContext, PdSplitIds, RegionEvent, metrics};
 
-use super::EngineContext;
-use super::transport::NodeTransport;
+use super::transport::{NodeTransport, raft_client};
 use crate::features::consistency;
 
 /// Maximum bytes of queued incoming Raft messages.
 const INBOX_BYTES_MAX: usize = 256 << 20;
 
-/// Starts the store's regions with their Raft logs in the data directory.
-pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E>> {
-    let dir = context.claim_raft_dir()?;
-    let sizes = log_sizes(&context);
-    let config = raft_log_engine::Config {
-        dir,
+/// What the regions of a store run on.
+pub(crate) struct RegionParts<'a> {
+    pub(crate) node: &'a NodeContext,
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) identity: &'a Identity,
+    /// Holds the data of all regions.
+    pub(crate) engine: RocksEngine,
+    pub(crate) data_files: DataFiles,
+    /// It knows `max_ts` and the safe point already.
+    pub(crate) concurrency: ConcurrencyManager,
+    pub(crate) pd: Arc<dyn PdClient>,
+    /// The gRPC threads for the streams to other stores.
+    pub(crate) env: Weak<Environment>,
+    pub(crate) events: UnboundedSender<RegionEvent>,
+    /// Called after an unrecoverable disk error.
+    pub(crate) on_fatal: OnFatal,
+}
+
+/// Starts the regions of a store. It waits for no election: other stores cannot reach this one yet.
+pub(crate) fn start(parts: RegionParts<'_>) -> Result<RaftEngine<RocksEngine>> {
+    let config = parts.config;
+    let runtime = &parts.node.runtime;
+    let data_dir = parts.node.data_dir.path();
+
+    let disk_capacity = sys::disk_space(data_dir).map_or(0, |space| space.capacity);
+    let log_sizes = config.raft_log_sizes(disk_capacity);
+    let log = open_raft_log(&parts, &log_sizes)?;
+
+    let (shards, pools) = config.raft_threads(sys::cpu_count());
+    let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
+    let transport = NodeTransport {
+        client: raft_client(&parts, Arc::new(inbox.clone())),
+        events: parts.events,
+        liveness: liveness(config),
+    };
+
+    let staged_ssts = open_staged_ssts(data_dir.join("import"), parts.data_files.clone());
+    let hasher = consistency::hasher(config, &parts.concurrency, runtime.clock.clone());
+
+    let mut options = Options::default();
+    options.pools = pools;
+    options.inline_round_max = config.max_inline_round_time().0;
+    options.concurrency = Some(parts.concurrency);
+    options.merge_hook = Some(format_mark::merge_hook(data_dir));
+    options.staged_ssts = Some(staged_ssts);
+    options.data_files = Some(parts.data_files);
+    options.hasher = Some(hasher);
+
+    let start = Start {
+        store_id: parts.identity.store_id,
+        engine: parts.engine,
+        log,
+        config: raftstore::Config {
+            log_gc_bytes: log_sizes.purge_threshold.0 / 8,
+            ..settings(config)
+        },
+        max_pending_bytes: config.local_engine().max_pending_bytes,
+        inbox,
+        transport: Arc::new(transport),
+        split_ids: Arc::new(PdSplitIds(parts.pd)),
+        split: config.split(),
+        snapshots: data_dir.join("moving"),
+        on_fatal: parts.on_fatal,
+    };
+    let engine = RaftEngine::start_with(start, options, runtime).map_err(raftstore_error)?;
+
+    let backlog_budget = config.memory_plan().raft_backlog();
+    engine.meta().set_backlog_budget(backlog_budget);
+    Ok(engine)
+}
+
+/// Opens the Raft log in the data directory, or creates it.
+fn open_raft_log(
+    parts: &RegionParts<'_>,
+    sizes: &RaftEngineConfig,
+) -> Result<impl RaftLog + use<>> {
+    let data_dir = parts.node.data_dir.path();
+
+    // The format rises first: a version that knows no Raft log would miss the writes in it.
+    format_mark::raise(data_dir).map_err(|reason| Error::DataDir {
+        path: data_dir.to_owned(),
+        reason,
+    })?;
+
+    let log_config = raft_log_engine::Config {
+        dir: data_dir.join(format_mark::RAFT),
         purge_threshold: sizes.purge_threshold,
         target_file_size: sizes.target_file_size,
         ..raft_log_engine::Config::default()
     };
-    let log = open_log(&config, &context.data_files).map_err(raft_log_error)?;
+    let log = open_log(&log_config, &parts.data_files).map_err(raft_log_error)?;
 
     let owner = LogOwner {
-        cluster_id: context.identity.cluster_id,
-        server_id: context.identity.store_id,
+        cluster_id: parts.identity.cluster_id,
+        server_id: parts.identity.store_id,
     };
-    owner.record(&config.dir);
+    owner.record(&log_config.dir);
 
-    let log = TimedLog::new(
-        log,
-        context.runtime.clock.clone(),
-        metrics::APPEND_SECONDS.clone(),
-    );
-    let cache_bytes = context.config.entry_cache_bytes(sys::cpu_count());
-    replicated_on(context, CachedLog::new(log, cache_bytes))
-}
-
-/// Returns the sizes of the Raft log for the store's capacity.
-fn log_sizes<E>(context: &EngineContext<E>) -> RaftEngineConfig {
-    let disk = sys::disk_space(&context.data_dir).map_or(0, |space| space.capacity);
-
-    context.config.raft_log_sizes(disk)
-}
-
-/// Starts the store's regions with `log` as their Raft log storage.
-pub fn replicated_on<E: KvEngine, L: RaftLog>(
-    context: EngineContext<E>,
-    log: L,
-) -> Result<RaftEngine<E>> {
-    let bounds = context.config.local_engine();
-    let (shards, pools) = context.config.raft_threads(sys::cpu_count());
-    let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
-    let mut options = Options::default();
-    options.pools = pools;
-    options.inline_round_max = context.inline_round_max;
-    options.concurrency = Some(context.concurrency.clone());
-    options.merge_hook = Some(format_mark::merge_hook(&context.data_dir));
-    options.staged_ssts = Some(open_staged_ssts(
-        context.data_dir.join("import"),
-        context.data_files.clone(),
-    ));
-    options.data_files = Some(context.data_files.clone());
-    options.hasher = Some(consistency::hasher(&context));
-    let config = raftstore::Config {
-        log_gc_bytes: log_sizes(&context).purge_threshold.0 / 8,
-        ..settings(&context.config)
-    };
-    let snapshots = context.snapshot_transfer_dir();
-    let client = context.raft_client(Arc::new(inbox.clone()));
-    let start = Start {
-        store_id: context.identity.store_id,
-        engine: context.engine,
-        log,
-        config,
-        max_pending_bytes: bounds.max_pending_bytes,
-        inbox,
-        transport: Arc::new(NodeTransport {
-            client,
-            events: context.events,
-            liveness: liveness(&context.config),
-        }),
-        split_ids: Arc::new(PdSplitIds(context.pd)),
-        split: context.config.split(),
-        snapshots,
-        on_fatal: context.on_fatal,
-    };
-    let started = RaftEngine::start_with(start, options, &context.runtime);
-    let engine = started.map_err(raftstore_error)?;
-
-    let backlog_budget = context.config.memory_plan().raft_backlog();
-    engine.meta().set_backlog_budget(backlog_budget);
-    Ok(engine)
+    let clock = parts.node.runtime.clock.clone();
+    let timed_log = TimedLog::new(log, clock, metrics::APPEND_SECONDS.clone());
+    let cache_bytes = parts.config.entry_cache_bytes(sys::cpu_count());
+    Ok(CachedLog::new(timed_log, cache_bytes))
 }
 
 fn settings(config: &Config) -> raftstore::Config {

@@ -4,10 +4,16 @@ use std::sync::Arc;
 
 use futures::channel::mpsc::UnboundedSender;
 use kvproto::raft_serverpb::RaftMessage;
-use raft_transport::{RaftClient, send_all};
+use raft_transport::{
+    ConnectionSettings, Links, RaftClient, RaftReports, ServiceIdentity, SnapshotLimits,
+    client_with_links, send_all,
+};
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 use store_tasks::RegionEvent;
+
+use super::RegionParts;
+use super::addresses::PdAddressResolver;
 
 /// Sends Raft messages to other stores and region events to the node.
 pub(super) struct NodeTransport {
@@ -37,4 +43,63 @@ impl Transport for NodeTransport {
             let _ = self.events.unbounded_send(event);
         }
     }
+}
+
+/// Creates the client that sends Raft messages to other stores. It stops only after the regions
+/// have closed, because an admitted write may need it.
+pub(super) fn raft_client(parts: &RegionParts<'_>, reports: Arc<dyn RaftReports>) -> RaftClient {
+    let node = parts.node;
+    let config = parts.config;
+    let server = &config.server;
+
+    let links = Links {
+        identity: ServiceIdentity {
+            cluster_id: parts.identity.cluster_id,
+            store_id: parts.identity.store_id,
+        },
+        addresses: Arc::new(PdAddressResolver(parts.pd.clone())),
+        security: node.security.clone(),
+        env: parts.env.clone(),
+        settings: ConnectionSettings {
+            // Assumes that all stores have the same configuration.
+            message_bytes_max: usize::try_from(server.max_grpc_recv_msg_len.0)
+                .unwrap_or(usize::MAX),
+            keepalive_time: server.grpc_keepalive_time.0,
+            keepalive_timeout: server.grpc_keepalive_timeout.0,
+        },
+        runtime: node.runtime.clone(),
+        shutdown: node.tasks_stop(),
+        reports,
+        snapshots: snapshot_limits(parts),
+    };
+
+    if config.enable_links() && config.raftstore.store_liveness {
+        client_with_links(links, raftstore::shard_of)
+    } else {
+        RaftClient::new(links)
+    }
+}
+
+/// Returns the limits for outgoing snapshots, which follow online changes.
+fn snapshot_limits(parts: &RegionParts<'_>) -> Arc<SnapshotLimits> {
+    let server = &parts.config.server;
+    let limits = Arc::new(SnapshotLimits::new(
+        server.concurrent_send_snap_limit,
+        server.snap_io_max_bytes_per_sec.0,
+        parts.node.runtime.clone(),
+    ));
+
+    let changed = limits.clone();
+    let keys = &[
+        "server.concurrent-send-snap-limit",
+        "server.snap-io-max-bytes-per-sec",
+    ];
+    parts.node.controller.subscribe(keys, move |config| {
+        let server = &config.server;
+        changed.set(
+            server.concurrent_send_snap_limit,
+            server.snap_io_max_bytes_per_sec.0,
+        );
+    });
+    limits
 }

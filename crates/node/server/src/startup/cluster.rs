@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering;
 use cluster_control::extension::Extension as _;
 use concurrency_manager::{ConcurrencyManager, LocalTso};
 use data_dir::{Identity, PdLocation, bootstrap, check_pd};
+use engine_rocks::{Role, open_engine};
 use engine_traits::KvEngine;
 use kvproto::metapb::{Store, StoreLabel};
-use node_config::{COMPATIBLE_VERSION, Result};
+use node_config::{COMPATIBLE_VERSION, Config, Result};
 use pd_client::{PdClient as _, RpcClient};
 use pd_group::Host as _;
 use store_tasks::{ShutdownPhase, first_max_ts_limit, load_safe_point};
@@ -20,7 +21,6 @@ use super::embedded_pd::EmbeddedPd;
 use super::pd_link::{PdLink, retry_until_pd_responds};
 use super::ports::GrpcPorts;
 use crate::node::Addrs;
-use crate::regions::Engines;
 
 /// The PD of a node.
 pub(super) struct Pd {
@@ -56,7 +56,7 @@ pub(super) struct Member {
 }
 
 /// Starts the embedded PD unless PD runs separately, and connects to the leader.
-pub(super) async fn connect_pd(startup: &Startup<'_>, engines: &impl Engines) -> Result<Pd> {
+pub(super) async fn connect_pd(startup: &Startup<'_>) -> Result<Pd> {
     let config = startup.config;
     let shutdown = &startup.node.shutdown;
 
@@ -64,7 +64,14 @@ pub(super) async fn connect_pd(startup: &Startup<'_>, engines: &impl Engines) ->
     let mut embedded = None;
 
     if endpoints.is_empty() {
-        let engine = engines.open_pd_with(&startup.engine_options(&startup.node.data_dir.pd()))?;
+        let path = startup.node.data_dir.pd();
+        let engine = open_engine(
+            &path,
+            &Config::pd_engine(),
+            Role::Standalone,
+            startup.data_files(),
+        )?;
+
         let opener = EmbeddedPd { startup };
         let server = Arc::new(opener.open(engine).await?);
 

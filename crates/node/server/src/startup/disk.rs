@@ -10,23 +10,23 @@ use data_dir::{
     ClusterFile, DataEncryption, Generations, check_format, format_mark, highest_id,
     raft_log_error, read_ident,
 };
+use engine_rocks::{RocksEngine, Role, open_engine, verify_database};
 use engine_traits::KvEngine;
-use node_config::{ConfigController, Error, Result};
+use node_config::{Config, ConfigController, Error, Result};
 use pd_group::{Host as _, verify_member_log};
 use raft_log_engine::{LogOwner, verify_log};
 use store_tasks::ShutdownPhase;
 
 use super::Startup;
 use super::cluster::pd_link;
-use crate::regions::Engines;
 
 /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
-pub(super) async fn open_data_keys(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+pub(super) async fn open_data_keys(startup: &Startup<'_>) -> Result<()> {
     let node = startup.node;
 
     // After a start with the configuration of another cluster, the data must not need its key.
     if DataEncryption::is_turned_on(&node.data_dir, startup.config) {
-        check_before_encryption(startup, engines).await?;
+        check_before_encryption(startup).await?;
     }
 
     let opened = DataEncryption::open(&node.data_dir, startup.config, node.runtime.clock.clone())?;
@@ -38,11 +38,11 @@ pub(super) async fn open_data_keys(startup: &Startup<'_>, engines: &impl Engines
 }
 
 /// Checks that the plain data suits the configuration, and belongs to its PD.
-async fn check_before_encryption(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+async fn check_before_encryption(startup: &Startup<'_>) -> Result<()> {
     let config = startup.config;
-    verify_files(startup, engines)?;
+    verify_files(startup)?;
 
-    let engine = engines.open_kv_with(&startup.engine_options(&startup.node.data_dir.kv()))?;
+    let engine = open_rocksdb(startup)?;
     check_data(startup, &engine)?;
     load_identity(&startup.node.cluster_file, &engine)?;
 
@@ -55,20 +55,17 @@ async fn check_before_encryption(startup: &Startup<'_>, engines: &impl Engines) 
 }
 
 /// Opens the key-value engine, if the directory is intact and suits the configuration.
-pub(super) async fn open_kv_engine<E: Engines>(
-    startup: &Startup<'_>,
-    engines: &E,
-) -> Result<E::Kv> {
+pub(super) async fn open_kv_engine(startup: &Startup<'_>) -> Result<RocksEngine> {
     let node = startup.node;
     let state = startup.state;
 
-    verify_files(startup, engines)?;
+    verify_files(startup)?;
     if let Some(encryption) = state.encryption.get() {
         encryption.rewrite_outdated(&node.data_dir)?;
     }
 
-    let engine = engines.open_kv_with(&startup.engine_options(&node.data_dir.kv()))?;
-    follow_engine_settings(&node.controller, engines, &engine);
+    let engine = open_rocksdb(startup)?;
+    follow_engine_settings(&node.controller, &engine);
     check_data(startup, &engine)?;
 
     // A recovery of PD asks for the stored timestamps, also while this start waits for PD.
@@ -86,23 +83,35 @@ pub(super) async fn open_kv_engine<E: Engines>(
     Ok(engine)
 }
 
-/// Makes the block cache and the background jobs of `engine` follow online changes.
-fn follow_engine_settings<E: Engines>(controller: &ConfigController, engines: &E, engine: &E::Kv) {
-    if let Some(resize) = engines.resize_cache(engine) {
-        controller.subscribe(&["storage.block-cache.capacity"], move |config| {
-            resize(config.memory_plan().block_cache);
-        });
-    }
+/// Opens the RocksDB of the regions. Its role fences it against the versions that would ignore the
+/// Raft log, and lets it keep large values in blob files.
+fn open_rocksdb(startup: &Startup<'_>) -> Result<RocksEngine> {
+    let path = startup.node.data_dir.kv();
+    let config = startup.config.kv_engine();
+    let role = Role::Replicated {
+        min_blob_bytes: startup.config.min_blob_bytes(),
+    };
 
-    if let Some(resize) = engines.resize_background_jobs(engine) {
-        controller.subscribe(&["rocksdb.max-background-jobs"], move |config| {
-            resize(config.kv_engine().max_background_jobs);
-        });
-    }
+    Ok(open_engine(&path, &config, role, startup.data_files())?)
+}
+
+/// Makes the block cache and the background jobs of `engine` follow online changes.
+fn follow_engine_settings(controller: &ConfigController, engine: &RocksEngine) {
+    let cache = engine.block_cache();
+    controller.subscribe(&["storage.block-cache.capacity"], move |config| {
+        cache.set_capacity(config.memory_plan().block_cache);
+    });
+
+    let engine = engine.clone();
+    controller.subscribe(&["rocksdb.max-background-jobs"], move |config| {
+        if let Err(error) = engine.set_background_jobs(config.kv_engine().max_background_jobs) {
+            tracing::warn!(%error, "RocksDB cannot record its new number of background jobs");
+        }
+    });
 }
 
 /// Verifies all but the key-value engine, which is opened first and verifies itself.
-fn verify_files(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+fn verify_files(startup: &Startup<'_>) -> Result<()> {
     let dir = &startup.node.data_dir;
     let data_files = startup.data_files();
 
@@ -111,7 +120,7 @@ fn verify_files(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
 
     if startup.config.pd.endpoints.is_empty() {
         verify_member_log(&dir.pd_member(), &data_files).map_err(raft_log_error)?;
-        engines.verify_pd_with(&startup.engine_options(&dir.pd()))?;
+        verify_database(&dir.pd(), &Config::pd_engine(), data_files)?;
     }
     Ok(())
 }

@@ -5,45 +5,39 @@ use std::time::Duration;
 
 use cluster_control::GrpcControl;
 use data_dir::Identity;
+use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::future::join;
 use node_config::Result;
-use store_tasks::{NodeContext, NodeEngine, ShutdownPhase, StoreContext};
+use store_tasks::{NodeContext, ShutdownPhase, StoreContext};
 
 use super::Startup;
 use super::cluster::Pd;
 use super::first_region::wait_for_split;
 use crate::status::Readiness;
 
-/// How long startup waits for the regions that need no other store.
-const OPEN_MAX: Duration = Duration::from_secs(10);
-
 /// How long startup waits for the embedded PD to join the group. It goes on trying afterwards.
 const JOIN_MAX: Duration = Duration::from_secs(10);
 
-/// Waits for the regions that need no other store, and for the first split. Returns the identity
-/// of the store with its first region after that.
-pub(super) async fn wait_for_regions<N: NodeEngine>(
-    store: &StoreContext<'_, N>,
+/// Waits for the first split of a new cluster. Returns the identity of the store with its first
+/// region after that.
+pub(super) async fn wait_for_first_region(
+    store: &StoreContext<'_, RocksEngine>,
     pd: &Pd,
 ) -> Result<Identity> {
     let timer = &store.node.runtime.timer;
-    let is_replicated = store.regions.raft_inbox().is_some();
     let mut identity = store.identity.clone();
 
-    let opened = timer.timeout(OPEN_MAX, store.regions.opened());
-    if opened.await.is_err() {
-        tracing::warn!(limit = ?OPEN_MAX, "timed out waiting for regions to start serving");
-    } else if is_replicated && let Some(pd_server) = &pd.embedded {
+    if let Some(pd_server) = &pd.embedded {
         wait_for_split(&mut identity, pd_server, &pd.client, timer).await?;
     }
     Ok(identity)
 }
 
 /// Records the store as part of its cluster, and lets `/ready` ask the other servers.
-pub(super) async fn enter_service<N: NodeEngine>(
+pub(super) async fn enter_service(
     startup: &Startup<'_>,
-    store: &StoreContext<'_, N>,
+    store: &StoreContext<'_, RocksEngine>,
     pd: &Pd,
 ) {
     let node = store.node;

@@ -3,19 +3,19 @@
 
 use std::sync::Arc;
 
+use engine_rocks::RocksEngine;
 use node_config::ServerConfig;
 use raft_transport::{LinkListener, ListenerOptions};
-use store_tasks::{NodeEngine, ShutdownPhase, StoreContext};
+use store_tasks::{ShutdownPhase, StoreContext};
 
 use super::serve::service_identity;
 use crate::status::NodeState;
 
-/// Returns `None` for a store without replication.
-pub(super) fn listen<N: NodeEngine>(
-    store: &StoreContext<'_, N>,
+pub(super) fn listen(
+    store: &StoreContext<'_, RocksEngine>,
     state: &NodeState,
     status_port: Option<u16>,
-) -> Option<Arc<LinkListener>> {
+) -> Arc<LinkListener> {
     let server = &store.config.server;
     let port = if !store.config.enable_links() {
         Err("it has server.enable-links = false")
@@ -28,7 +28,7 @@ pub(super) fn listen<N: NodeEngine>(
     let listener = LinkListener::new(ListenerOptions {
         identity: service_identity(store),
         port: port.map_err(str::to_owned),
-        inbox: store.regions.raft_inbox()?,
+        inbox: Arc::new(store.regions.inbox()),
         message_bytes_max: usize::try_from(server.max_grpc_recv_msg_len.0).unwrap_or(usize::MAX),
         memory_quota: store.config.memory_plan().grpc,
         runtime: store.node.runtime.clone(),
@@ -36,7 +36,7 @@ pub(super) fn listen<N: NodeEngine>(
     });
 
     state.links.get_or_init(|| Arc::downgrade(&listener));
-    Some(listener)
+    listener
 }
 
 /// Returns the status port as other stores see it, or why that is unknown.

@@ -18,7 +18,6 @@ mod reservation;
 mod serve;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -27,16 +26,15 @@ use data_files::DataFiles;
 use kv::OnFatal;
 use node_config::{NodeConfig, Result};
 use service::SlowLog;
-use store_tasks::{NodeContext, NodeEngine, start_scrub};
+use store_tasks::{NodeContext, start_scrub};
 
 pub(crate) use self::reservation::Reservation;
 use crate::features::{Services, http_api};
 use crate::grpc::GrpcThreads;
 use crate::node::Addrs;
-use crate::regions::{EngineContext, EngineOptions, Engines};
 use crate::status::{HeapProfiler, NodeState};
 
-/// What the program that runs a node supplies, beside the configuration and the engines.
+/// What the program that runs a node supplies, beside the configuration.
 pub(crate) struct Extensions {
     pub(crate) services: Services,
     pub(crate) on_fatal: OnFatal,
@@ -60,7 +58,6 @@ struct Startup<'a> {
     on_fatal: OnFatal,
     /// When the start began, in seconds since 1970.
     start_time: u64,
-    has_raft_log: bool,
 }
 
 impl Startup<'_> {
@@ -71,29 +68,14 @@ impl Startup<'_> {
             .map(|encryption| encryption.data_files())
             .unwrap_or_default()
     }
-
-    fn engine_options<'a>(&'a self, path: &'a Path) -> EngineOptions<'a> {
-        EngineOptions {
-            path,
-            config: self.config,
-            has_raft_log: self.has_raft_log,
-            data_files: self.data_files(),
-        }
-    }
 }
 
-/// Starts a node on `engines`, with the regions that `open` creates. Returns when it serves.
-pub(crate) async fn start<E, N>(
+/// Starts a node, and returns when it serves.
+pub(crate) async fn start(
     node: &NodeContext,
     state: &Arc<NodeState>,
     extensions: Extensions,
-    engines: E,
-    open: impl FnOnce(EngineContext<E::Kv>) -> Result<N>,
-) -> Result<Started>
-where
-    E: Engines,
-    N: NodeEngine<Kv = E::Kv>,
-{
+) -> Result<Started> {
     let config = &node.controller.config();
     let startup = &Startup {
         node,
@@ -102,7 +84,6 @@ where
         threads: GrpcThreads::start("grpc", config.server.grpc_threads(), node),
         on_fatal: extensions.on_fatal,
         start_time: node.runtime.clock.unix_millis() / 1000,
-        has_raft_log: N::HAS_RAFT_LOG,
     };
     warn_of_excess_memory(config);
     let slow_log = follow_log_settings(startup, extensions.log);
@@ -112,18 +93,17 @@ where
     let api_port = http_api::reserve_port(config)?;
 
     // 2. Open the disk. From here on, the status server reports how far the start has come.
-    disk::open_data_keys(startup, &engines).await?;
+    disk::open_data_keys(startup).await?;
     let status_addr = ports::start_status_server(startup, extensions.heap)?;
-    let kv_engine = disk::open_kv_engine(startup, &engines).await?;
+    let kv_engine = disk::open_kv_engine(startup).await?;
 
     // 3. Join the cluster: find PD, get an identity, and check that neither is an old copy.
-    let pd = cluster::connect_pd(startup, &engines).await?;
+    let pd = cluster::connect_pd(startup).await?;
     let addrs = grpc_ports.addrs(config, status_addr, &pd.endpoints);
     let member = cluster::join_cluster(startup, &pd, &kv_engine, &addrs, &grpc_ports).await?;
 
     // 4. Start the regions, and report them to PD.
-    let regions =
-        regions::start_regions(startup, &pd, member, kv_engine, &grpc_ports, open).await?;
+    let regions = regions::start_regions(startup, &pd, member, kv_engine, &grpc_ports).await?;
 
     // 5. Serve clients and other stores.
     let links = links::listen(&regions.store, state, status_addr.map(|addr| addr.port()));
@@ -135,7 +115,7 @@ where
         extensions.services,
         slow_log,
     )?;
-    let identity = in_service::wait_for_regions(&store, &pd).await?;
+    let identity = in_service::wait_for_first_region(&store, &pd).await?;
 
     let api_addr = match api_port {
         Some(port) => Some(http_api::start(node, &startup.threads, port, &pd.client)?),

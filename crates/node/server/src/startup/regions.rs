@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::GrpcControl;
+use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
-use node_config::{Config, Result};
+use node_config::Result;
 use pd_client::{PdClient as _, RpcClient};
-use raft_transport::SnapshotLimits;
+use raftkv::RaftEngine;
 use security::Gate;
 use store_tasks::{
-    FeedReports, HeartbeatSources, NodeEngine, RegionEvent, ShutdownPhase, StoreContext,
-    start_disk_watch, start_heartbeats, start_stale_peer_checks,
+    FeedReports, HeartbeatSources, RegionEvent, ShutdownPhase, StoreContext, start_disk_watch,
+    start_heartbeats, start_stale_peer_checks,
 };
 
 use super::cluster::{Member, Pd};
@@ -21,28 +22,27 @@ use super::pd_link::retry_until_pd_responds;
 use super::ports::GrpcPorts;
 use super::{Startup, admission};
 use crate::features::{access_control, floors};
-use crate::regions::EngineContext;
+use crate::regions::{self, RegionParts};
 
 /// How long shutdown waits for the engine to complete admitted writes. Without a quorum they may
 /// never complete.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
 
 /// A store whose regions run, but which serves no request yet.
-pub(super) struct RunningRegions<'a, N> {
-    pub(super) store: StoreContext<'a, N>,
+pub(super) struct RunningRegions<'a> {
+    pub(super) store: StoreContext<'a, RocksEngine>,
     pub(super) events: UnboundedReceiver<RegionEvent>,
     /// The change feed fills it in, and the heartbeats read it.
     pub(super) feed_reports: FeedReports,
 }
 
-pub(super) async fn start_regions<'a, N: NodeEngine>(
+pub(super) async fn start_regions<'a>(
     startup: &Startup<'a>,
     pd: &Pd,
     member: Member,
-    engine: N::Kv,
+    engine: RocksEngine,
     ports: &GrpcPorts,
-    open: impl FnOnce(EngineContext<N::Kv>) -> Result<N>,
-) -> Result<RunningRegions<'a, N>> {
+) -> Result<RunningRegions<'a>> {
     let node = startup.node;
 
     // The search for stored timestamps reads the Raft log, which the regions are about to open.
@@ -54,29 +54,18 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         Some(port) => &port.threads,
         None => &startup.threads,
     };
-    let context = EngineContext {
+    let regions = regions::start(RegionParts {
+        node,
+        config: startup.config,
+        identity: &member.identity,
         engine,
-        identity: member.identity.clone(),
-        config: Config::clone(startup.config),
+        data_files: startup.data_files(),
         concurrency: member.concurrency.clone(),
         pd: Arc::new(pd.client.clone()),
-        runtime: node.runtime.clone(),
-        on_fatal: startup.on_fatal.clone(),
-        events: event_sender,
-        data_dir: node.data_dir.path().to_owned(),
-        data_files: startup.data_files(),
-        security: node.security.clone(),
         env: Arc::downgrade(&raft_threads.env()),
-        transport: node.tasks_stop(),
-        snapshots: snapshot_limits(startup),
-        uses_links: startup.config.enable_links() && startup.config.raftstore.store_liveness,
-        inline_round_max: startup.config.max_inline_round_time().0,
-    };
-    let regions = {
-        // A program's own `open` may call constructors that have no parameter for the keys.
-        let _keys = startup.data_files().lend(node.data_dir.path());
-        open(context)?
-    };
+        events: event_sender,
+        on_fatal: startup.on_fatal.clone(),
+    })?;
     close_at_shutdown(startup, &regions);
     show_in_status(startup, &regions);
 
@@ -113,39 +102,15 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
     })
 }
 
-/// Returns the limits for outgoing snapshots, which follow online changes.
-fn snapshot_limits(startup: &Startup<'_>) -> Arc<SnapshotLimits> {
-    let server = &startup.config.server;
-    let limits = Arc::new(SnapshotLimits::new(
-        server.concurrent_send_snap_limit,
-        server.snap_io_max_bytes_per_sec.0,
-        startup.node.runtime.clone(),
-    ));
-
-    let changed = limits.clone();
-    let keys = &[
-        "server.concurrent-send-snap-limit",
-        "server.snap-io-max-bytes-per-sec",
-    ];
-    startup.node.controller.subscribe(keys, move |config| {
-        let server = &config.server;
-        changed.set(
-            server.concurrent_send_snap_limit,
-            server.snap_io_max_bytes_per_sec.0,
-        );
-    });
-    limits
-}
-
 /// Makes the shutdown transfer the leaders of `regions`, and later close them.
-fn close_at_shutdown(startup: &Startup<'_>, regions: &impl NodeEngine) {
+fn close_at_shutdown(startup: &Startup<'_>, regions: &RaftEngine<RocksEngine>) {
     let node = startup.node;
 
     let leaving = regions.clone();
     let timer = node.runtime.timer.clone();
     let limit = startup.config.server.graceful_shutdown_timeout.0;
     node.shutdown.on(ShutdownPhase::Leave, async move {
-        match timer.timeout(limit, leaving.hand_all_over()).await {
+        match timer.timeout(limit, leaving.transfer_all_leaders()).await {
             Ok(0) => {}
             Ok(regions) => tracing::info!(regions, "transferred leaders to other stores"),
             Err(_) => tracing::info!(
@@ -165,10 +130,10 @@ fn close_at_shutdown(startup: &Startup<'_>, regions: &impl NodeEngine) {
 }
 
 /// Lets the status server look up `regions` until they are closed.
-fn show_in_status(startup: &Startup<'_>, regions: &impl NodeEngine) {
+fn show_in_status(startup: &Startup<'_>, regions: &RaftEngine<RocksEngine>) {
     let regions = regions.clone();
     startup.state.set_regions(move |id| {
-        let region = regions.region_by_id(id)?;
+        let region = regions.region(id)?;
         Some((region, regions.region_status(id).boxed()))
     });
 

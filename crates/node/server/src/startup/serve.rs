@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
+use engine_rocks::RocksEngine;
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
@@ -11,11 +12,12 @@ use lock_manager::Detector;
 use node_config::{Result, sys};
 use pd_client::PdClient as _;
 use raft_transport::{LinkListener, ServiceIdentity, gated_liveness_service};
+use raftkv::RaftEngine;
 use security::Gate;
 use service::{HealthService, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
 use store_tasks::{
-    ControlHandler, NodeContext, NodeEngine, ShutdownPhase, StoreContext, control_handler,
+    ControlHandler, NodeContext, ShutdownPhase, StoreContext, control_handler,
     follow_resource_groups, start_gc, start_load_split, start_region_watch, start_resolved_ts,
 };
 use yatp::Pool;
@@ -27,19 +29,19 @@ use crate::features::{self, FeatureContext, Services, access_control, pessimisti
 use crate::grpc::{ClusterLinks, ClusterStores, PeerPortSetup, Server, ServerOptions, ServerSetup};
 
 /// Serves `regions` at `ports`, with `services` beside the store's own.
-pub(super) fn serve<'a, N: NodeEngine>(
+pub(super) fn serve<'a>(
     startup: &Startup<'_>,
-    regions: RunningRegions<'a, N>,
+    regions: RunningRegions<'a>,
     ports: GrpcPorts,
-    links: Option<Arc<LinkListener>>,
+    links: Arc<LinkListener>,
     services: Services,
     slow_log: SlowLog,
-) -> Result<StoreContext<'a, N>> {
+) -> Result<StoreContext<'a, RocksEngine>> {
     let serve_format = match startup.config.storage.format() {
-        ApiVersion::V1ttl => serve_format::<N, ApiV1Ttl>,
-        ApiVersion::V2 => serve_format::<N, ApiV2>,
+        ApiVersion::V1ttl => serve_format::<ApiV1Ttl>,
+        ApiVersion::V2 => serve_format::<ApiV2>,
         // No configuration selects V3.
-        ApiVersion::V1 | ApiVersion::V3 => serve_format::<N, ApiV1>,
+        ApiVersion::V1 | ApiVersion::V3 => serve_format::<ApiV1>,
     };
     let store = serve_format(startup, regions, &ports, links, services, slow_log)?;
 
@@ -48,14 +50,14 @@ pub(super) fn serve<'a, N: NodeEngine>(
 }
 
 /// `F` is the API version of the data.
-fn serve_format<'a, N: NodeEngine, F: KvFormat>(
+fn serve_format<'a, F: KvFormat>(
     startup: &Startup<'_>,
-    regions: RunningRegions<'a, N>,
+    regions: RunningRegions<'a>,
     ports: &GrpcPorts,
-    links: Option<Arc<LinkListener>>,
+    links: Arc<LinkListener>,
     mut services: Services,
     slow_log: SlowLog,
-) -> Result<StoreContext<'a, N>> {
+) -> Result<StoreContext<'a, RocksEngine>> {
     let store = regions.store;
     let node = store.node;
 
@@ -72,10 +74,10 @@ fn serve_format<'a, N: NodeEngine, F: KvFormat>(
         feed_reports: &regions.feed_reports,
     };
     features::start_all(&context, &mut services)?;
-    start_gc::<N, F>(&store)?;
+    start_gc::<RocksEngine, F>(&store)?;
 
     let detector = pessimistic::detector(&store, startup.threads.env());
-    let storage = open_storage::<N, F>(&store, detector.clone(), causal_ts)?
+    let storage = open_storage::<F>(&store, detector.clone(), causal_ts)?
         .with_background_limits(background_limits.clone());
     follow_storage_settings(node, &storage);
     pessimistic::follow_settings(&store, &storage, &detector);
@@ -108,7 +110,7 @@ fn serve_format<'a, N: NodeEngine, F: KvFormat>(
 }
 
 /// Returns a source of versions for the raw writes of API V2. It asks PD only when it is used.
-fn causal_ts<N>(store: &StoreContext<'_, N>) -> CausalTs {
+fn causal_ts(store: &StoreContext<'_, RocksEngine>) -> CausalTs {
     let pd = store.pd.clone();
     let source: TsoSource = Arc::new(move |count| {
         let request = pd.get_tso(count);
@@ -119,11 +121,11 @@ fn causal_ts<N>(store: &StoreContext<'_, N>) -> CausalTs {
 }
 
 /// Builds the transaction layer, with its thread pools.
-fn open_storage<N: NodeEngine, F: KvFormat>(
-    store: &StoreContext<'_, N>,
+fn open_storage<F: KvFormat>(
+    store: &StoreContext<'_, RocksEngine>,
     detector: Detector,
     causal_ts: CausalTs,
-) -> Result<Storage<N, Detector, F>> {
+) -> Result<Storage<RaftEngine<RocksEngine>, Detector, F>> {
     let node = store.node;
     let settings = store.config.storage();
 
@@ -154,7 +156,7 @@ fn open_storage<N: NodeEngine, F: KvFormat>(
 }
 
 /// Starts the pool for reads, whose size follows online changes.
-fn start_read_pool<N>(store: &StoreContext<'_, N>) -> Result<Pool> {
+fn start_read_pool(store: &StoreContext<'_, RocksEngine>) -> Result<Pool> {
     let node = store.node;
     let pool = node.pool("unified-read", store.config.readpool.threads())?;
 
@@ -169,9 +171,9 @@ fn start_read_pool<N>(store: &StoreContext<'_, N>) -> Result<Pool> {
 }
 
 /// Makes online changes reach `storage` and its regions.
-fn follow_storage_settings<N: NodeEngine, F: KvFormat>(
+fn follow_storage_settings<F: KvFormat>(
     node: &NodeContext,
-    storage: &Storage<N, Detector, F>,
+    storage: &Storage<RaftEngine<RocksEngine>, Detector, F>,
 ) {
     let changed = storage.clone();
     node.controller.subscribe_prefix("storage.", move |config| {
@@ -190,7 +192,7 @@ fn follow_storage_settings<N: NodeEngine, F: KvFormat>(
     }
 }
 
-pub(super) fn service_identity<N>(store: &StoreContext<'_, N>) -> ServiceIdentity {
+pub(super) fn service_identity(store: &StoreContext<'_, RocksEngine>) -> ServiceIdentity {
     ServiceIdentity {
         cluster_id: store.identity.cluster_id,
         store_id: store.identity.store_id,
@@ -198,15 +200,15 @@ pub(super) fn service_identity<N>(store: &StoreContext<'_, N>) -> ServiceIdentit
 }
 
 /// What the client port and the peer port have in common.
-struct PortOptions<'a, N> {
-    store: &'a StoreContext<'a, N>,
+struct PortOptions<'a> {
+    store: &'a StoreContext<'a, RocksEngine>,
     detector: Detector,
     control: ControlHandler,
-    links: Option<Arc<LinkListener>>,
+    links: Arc<LinkListener>,
     slow_log: SlowLog,
 }
 
-impl<N: NodeEngine> PortOptions<'_, N> {
+impl PortOptions<'_> {
     /// Returns the options of a port with `services`, and with those that PD and other stores call.
     fn at(&self, addr: SocketAddr, mut services: Services) -> ServerOptions {
         let store = self.store;
@@ -221,7 +223,7 @@ impl<N: NodeEngine> PortOptions<'_, N> {
             cluster_control::service(ids, move |request| control(request))
         });
 
-        if let Some(liveness) = store.regions.liveness() {
+        if let Some(liveness) = store.regions.liveness().cloned() {
             let clock = store.node.runtime.clock.clone();
             let gate = Gate::of(&store.node.security);
             services.add(move || {
@@ -229,9 +231,8 @@ impl<N: NodeEngine> PortOptions<'_, N> {
             });
         }
 
-        if let Some(listener) = self.links.clone() {
-            services.add(move || listener.offer_service());
-        }
+        let links = self.links.clone();
+        services.add(move || links.offer_service());
 
         ServerOptions {
             config: store.config.server.clone(),
@@ -244,9 +245,9 @@ impl<N: NodeEngine> PortOptions<'_, N> {
     }
 }
 
-fn server_setup<N: NodeEngine>(
+fn server_setup(
     startup: &Startup<'_>,
-    port_options: &PortOptions<'_, N>,
+    port_options: &PortOptions<'_>,
     ports: &GrpcPorts,
     client_services: Services,
 ) -> ServerSetup {
@@ -265,8 +266,8 @@ fn server_setup<N: NodeEngine>(
         forward_targets: other_stores.into_targets(),
         access_control: access_control::for_service(&node.security, store.config, store.pd.clone()),
         grpc_yield: startup.threads.grpc_yield(),
-        raft_inbox: store.regions.raft_inbox(),
-        snapshot_inbox: store.regions.snapshot_inbox(),
+        raft_inbox: Arc::new(store.regions.inbox()),
+        snapshot_inbox: Arc::new(store.regions.inbox()),
         data_files: startup.data_files(),
         snapshot_dir: node.data_dir.snapshots(),
         controller: node.controller.clone(),

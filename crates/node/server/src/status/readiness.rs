@@ -11,11 +11,12 @@ use std::time::Duration;
 use cluster_control::{
     Error as CallError, GrpcControl, ProbeRequest, RegionGroup, StoreControl as _,
 };
+use engine_rocks::RocksEngine;
 use futures::future::join_all;
 use futures::lock::Mutex;
 use pd_client::PdClient;
+use raftkv::RaftEngine;
 use runtime::{Instant, Runtime};
-use store_tasks::NodeEngine;
 
 /// A server that does not respond within this time is silent.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -43,7 +44,7 @@ struct History {
 
 pub(crate) struct Readiness {
     store_id: u64,
-    has_only_corrupt_replicas: Box<dyn Fn() -> bool + Send + Sync>,
+    regions: RaftEngine<RocksEngine>,
     pd: Arc<dyn PdClient>,
     control: GrpcControl,
     runtime: Runtime,
@@ -53,14 +54,14 @@ pub(crate) struct Readiness {
 impl Readiness {
     pub(crate) fn new(
         store_id: u64,
-        regions: impl NodeEngine,
+        regions: RaftEngine<RocksEngine>,
         pd: Arc<dyn PdClient>,
         control: GrpcControl,
         runtime: Runtime,
     ) -> Readiness {
         Readiness {
             store_id,
-            has_only_corrupt_replicas: Box::new(move || has_only_corrupt_replicas(&regions)),
+            regions,
             pd,
             control,
             runtime,
@@ -81,7 +82,7 @@ impl Readiness {
         let mut standing = self.ask_cluster(&history).await;
 
         // No leader reports them if their regions have no other replicas.
-        standing.is_caught_up &= !(self.has_only_corrupt_replicas)();
+        standing.is_caught_up &= !has_only_corrupt_replicas(&self.regions);
 
         history.last = Some((began, standing));
         history.has_caught_up |= standing.is_caught_up;
@@ -164,10 +165,8 @@ impl Readiness {
     }
 }
 
-fn has_only_corrupt_replicas(regions: &impl NodeEngine) -> bool {
-    let corrupt = regions
-        .store_meta()
-        .map_or(0, |meta| meta.corrupt_replica_count());
+fn has_only_corrupt_replicas(regions: &RaftEngine<RocksEngine>) -> bool {
+    let corrupt = regions.meta().corrupt_replica_count();
 
     // A replica with a corrupt SST counts too, but may still lead and serve its other keys.
     corrupt >= regions.region_count().max(1) && regions.led_regions().is_empty()

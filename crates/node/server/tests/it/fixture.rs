@@ -1,53 +1,17 @@
 //! Test nodes, clients and a plain HTTP request.
-//!
-//! The nodes use the production engine. Every other engine type instantiates all services again,
-//! which takes minutes to compile, so `TestRegions` is the only other one.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use engine_mem::MemEngine;
 use grpcio::{ChannelBuilder, Environment};
 use kvproto::kvrpcpb::{Context, RawGetRequest, RawPutRequest};
 use kvproto::tikvpb::TikvClient;
 use online_config::ReadableDuration;
+use server::Node;
 use server::config::Config;
-use server::{Engines, Node, Result};
-
-/// In-memory engines for [`crate::regions::TestRegions`]. Like disks, they outlive a node.
-#[derive(Clone)]
-pub(crate) struct MemEngines {
-    kv: Arc<Mutex<MemEngine>>,
-    pd: MemEngine,
-}
-
-impl MemEngines {
-    pub(crate) fn new() -> MemEngines {
-        MemEngines {
-            kv: Arc::new(Mutex::new(MemEngine::new())),
-            pd: MemEngine::new(),
-        }
-    }
-}
-
-impl Engines for MemEngines {
-    type Kv = MemEngine;
-    type Pd = MemEngine;
-
-    fn open_kv(&self, _: &Path, _: &Config) -> Result<MemEngine> {
-        // Discard the previous node's unsynced writes and whatever it installed in the engine.
-        let mut kv = self.kv.lock().unwrap();
-        *kv = kv.crash();
-        Ok(kv.clone())
-    }
-
-    fn open_pd(&self, _: &Path, _: &Config) -> Result<MemEngine> {
-        Ok(self.pd.clone())
-    }
-}
 
 /// Returns a configuration in which the OS chooses all ports.
 pub(crate) fn config(data_dir: &Path) -> Config {

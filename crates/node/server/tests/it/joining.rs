@@ -1,56 +1,39 @@
-//! Nodes whose regions depend on other stores: neither startup nor shutdown may wait for a region
-//! while those stores cannot reach the node.
+//! What other servers see of a node that has just joined its cluster, or is leaving it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::{mpsc, oneshot};
 use futures::executor::block_on;
-use futures::{FutureExt as _, StreamExt as _};
-use grpcio::{CallOption, ChannelBuilder, Environment, RpcStatusCode};
+use grpcio::{ChannelBuilder, Environment, RpcStatusCode};
 use kvproto::healthpb::{
     HealthCheckRequest, HealthCheckResponse_ServingStatus as Status, HealthClient,
 };
-use kvproto::kvrpcpb::{RawGetRequest, RawPutRequest};
+use kvproto::kvrpcpb::{GetLockWaitInfoRequest, Op, PessimisticLockRequest, RawGetRequest};
 use online_config::ReadableDuration;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
-use server::config::Config;
-use server::{Node, NodeBuilder};
+use server::Node;
+use txn_types::TimeStamp;
 
-use crate::fixture::{MemEngines, client, config, context, get, http_get, start, stop};
-use crate::regions::TestRegions;
+use crate::fixture::{client, config, context, http_get, start, stop};
+use crate::replicated::retried;
 
-/// A node, the trigger that gives its region a leader, and the writes that it has received.
-struct GatedNode {
-    node: Node,
-    elect: oneshot::Sender<()>,
-    writes: mpsc::UnboundedReceiver<()>,
-}
+/// How long a request waits for a lock, and so delays the shutdown. The test needs two store
+/// heartbeats a second apart within this time.
+const LOCK_WAIT_SECS: u64 = 10;
 
-impl GatedNode {
-    fn start(config: Config) -> GatedNode {
-        let (elect, elected) = oneshot::channel();
-        let (write_tx, writes) = mpsc::unbounded();
-        let node = NodeBuilder::new(config)
-            .start_with(MemEngines::new(), |on| {
-                TestRegions::open(on, elected.shared(), write_tx)
-            })
-            .unwrap();
-        GatedNode {
-            node,
-            elect,
-            writes,
-        }
-    }
-}
-
-fn put_request(node: &Node) -> RawPutRequest {
-    let mut request = RawPutRequest::default();
+fn lock_request(node: &Node, start_ts: TimeStamp) -> PessimisticLockRequest {
+    let mut request = PessimisticLockRequest::default();
     request.set_context(context(node));
-    request.set_key(b"k".to_vec());
-    request.set_value(b"v".to_vec());
+    request.set_primary_lock(b"k".to_vec());
+    request.set_start_version(start_ts.into_inner());
+    request.set_for_update_ts(start_ts.into_inner());
+    request.set_lock_ttl(60_000);
+
+    let mutation = request.mut_mutations().push_default();
+    mutation.set_op(Op::PessimisticLock);
+    mutation.set_key(b"k".to_vec());
     request
 }
 
@@ -65,7 +48,7 @@ fn store_without_regions_is_ready_and_rejects_requests() {
     let first = start(dir_a.path());
     let mut joining = config(dir_b.path());
     joining.pd.endpoints.clone_from(&first.addrs().pd);
-    let GatedNode { node, .. } = GatedNode::start(joining);
+    let node = Node::start(joining).unwrap();
     assert_eq!(node.identity().cluster_id, first.identity().cluster_id);
     assert_ne!(node.identity().store_id, first.identity().store_id);
     assert_eq!(node.identity().region.get_id(), 0);
@@ -77,6 +60,10 @@ fn store_without_regions_is_ready_and_rejects_requests() {
     assert!(line.contains("404"), "{line}");
     let mut request = RawGetRequest::default();
     request.set_context(context(&first));
+    request
+        .mut_context()
+        .mut_peer()
+        .set_store_id(node.identity().store_id);
     request.set_key(b"k".to_vec());
     let response = client(&node).raw_get(&request).unwrap();
     let missing = response.get_region_error().get_region_not_found();
@@ -85,38 +72,17 @@ fn store_without_regions_is_ready_and_rejects_requests() {
     stop(first);
 }
 
+/// During shutdown the node rejects clients, but its port stays open and it still sends heartbeats
+/// to PD, until the requests that it has admitted have their responses.
 #[test]
-fn a_node_starts_before_its_region_has_a_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let GatedNode { node, elect, .. } = GatedNode::start(config(dir.path()));
-    assert_ready(&node);
-
-    // An early request waits for its region, up to the client's deadline.
-    let client = client(&node);
-    let request = put_request(&node);
-    let soon = CallOption::default().timeout(Duration::from_millis(100));
-    client.raw_put_opt(&request, soon).unwrap_err();
-    let waiting = client.raw_put_async(&request).unwrap();
-    elect.send(()).unwrap();
-    let response = block_on(waiting).unwrap();
-    assert!(!response.has_region_error(), "{response:?}");
-    assert_eq!(get(&node, b"k"), Some(b"v".to_vec()));
-    stop(node);
-}
-
-/// During shutdown the node rejects clients, but other stores still reach it and it still sends
-/// heartbeats to PD. So an admitted write completes even though it needs the other stores.
-#[test]
-fn shutdown_rejects_clients_first_and_stops_the_transport_last() {
+fn shutdown_rejects_clients_first_and_closes_the_port_last() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(dir.path());
     config.server.graceful_shutdown_timeout = ReadableDuration::secs(60);
     config.raftstore.pd_store_heartbeat_tick_interval = ReadableDuration::millis(100);
-    let GatedNode {
-        node,
-        elect,
-        mut writes,
-    } = GatedNode::start(config);
+    config.pessimistic_txn.wait_for_lock_timeout = ReadableDuration::secs(LOCK_WAIT_SECS);
+    let node = Node::start(config).unwrap();
+
     let runtime = Runtime::system("stop-test", 1).unwrap();
     let env = Arc::new(Environment::new(1));
     let pd = pd_client::Config::new(node.addrs().pd.clone());
@@ -125,22 +91,36 @@ fn shutdown_rejects_clients_first_and_stops_the_transport_last() {
     let store_id = node.identity().store_id;
     let health = HealthClient::new(ChannelBuilder::new(env).connect(&node.addrs().advertised));
     let client = client(&node);
-    let request = put_request(&node);
 
-    let waiting = client.raw_put_async(&request).unwrap();
-    block_on(writes.next()).unwrap();
+    // The second transaction stays in flight, because it waits for the lock of the first.
+    let next_lock_request = || lock_request(&node, block_on(pd.get_tso(1)).unwrap());
+    let locked = client.kv_pessimistic_lock(&next_lock_request()).unwrap();
+    assert!(
+        locked.get_errors().is_empty() && !locked.has_region_error(),
+        "{locked:?}"
+    );
+
+    let waiting = client
+        .kv_pessimistic_lock_async(&next_lock_request())
+        .unwrap();
+    retried(&runtime, "no request waits for the lock", || {
+        let waits = client.get_lock_wait_info(&GetLockWaitInfoRequest::default());
+        !waits.unwrap().get_entries().is_empty()
+    });
+
+    let mut request = RawGetRequest::default();
+    request.set_context(context(&node));
+    request.set_key(b"k".to_vec());
+
     let is_busy = || block_on(pd.get_store(store_id)).unwrap().1.get_is_busy();
     assert!(!is_busy());
+
     let stopping = runtime.spawner.spawn_dedicated("stop", node.shutdown());
-    let rejected = loop {
-        let soon = CallOption::default().timeout(Duration::from_millis(100));
-        match client.raw_put_opt(&request, soon) {
-            // It arrived before the shutdown.
-            Err(grpcio::Error::RpcFailure(status))
-                if status.code() == RpcStatusCode::DEADLINE_EXCEEDED => {}
-            other => break other,
-        }
-    };
+    retried(&runtime, "the node still admits requests", || {
+        client.raw_get(&request).is_err()
+    });
+
+    let rejected = client.raw_get(&request);
     let Err(grpcio::Error::RpcFailure(status)) = rejected else {
         panic!("{rejected:?}");
     };
@@ -159,9 +139,8 @@ fn shutdown_rejects_clients_first_and_stops_the_transport_last() {
     }
     assert!(is_busy(), "leaders could be moved to a store that stops");
 
-    elect.send(()).unwrap();
     let response = block_on(waiting).unwrap();
-    assert!(!response.has_region_error(), "{response:?}");
+    assert!(response.get_errors()[0].has_locked(), "{response:?}");
     block_on(stopping).unwrap();
     health.check(&HealthCheckRequest::default()).unwrap_err();
     pd.close();

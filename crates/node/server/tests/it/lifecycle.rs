@@ -166,21 +166,6 @@ fn invalid_configuration_is_rejected_before_any_write() {
 }
 
 #[test]
-fn node_connects_to_the_pd_of_another_node() {
-    let (dir_a, dir_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let first = start(dir_a.path());
-    // The cluster's only region is on the first node, and this node does not replicate.
-    let mut config = config(dir_b.path());
-    config.pd.endpoints.clone_from(&first.addrs().pd);
-    let error = NodeBuilder::new(config)
-        .start_on(server::RocksEngines)
-        .err()
-        .unwrap();
-    assert!(matches!(error, Error::NoRegion { .. }), "{error}");
-    stop(first);
-}
-
-#[test]
 fn data_of_one_cluster_is_not_served_in_another() {
     let (dir_a, dir_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     stop(start(dir_a.path()));

@@ -12,8 +12,5 @@ mod grpc_limits;
 mod joining;
 mod lifecycle;
 mod reads;
-mod regions;
 mod replicated;
-mod snapshot_resume;
 mod status;
-mod transport;

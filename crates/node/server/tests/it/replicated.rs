@@ -1,11 +1,16 @@
 //! Nodes with replicated regions: a single node, and three nodes that lose one.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_version::ApiVersion;
+use data_dir::bootstrap;
 use data_files::DataFiles;
 use engine_mem::MemEngine;
+use engine_rocks::RocksEngine;
+use engine_traits::{Cf, KvEngine as _, WriteBatch as _, WriteOptions};
 use futures::executor::block_on;
 use futures::future::{join_all, join3};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
@@ -38,7 +43,7 @@ fn quick(data_dir: &Path) -> Config {
 }
 
 /// Retries until the attempt succeeds, as clients do.
-fn retried(runtime: &Runtime, what: &str, mut attempt: impl FnMut() -> bool) {
+pub(crate) fn retried(runtime: &Runtime, what: &str, mut attempt: impl FnMut() -> bool) {
     let end = runtime.clock.now() + time_limit(TIMEOUT);
     while !attempt() {
         assert!(runtime.clock.now() < end, "{what}");
@@ -111,26 +116,40 @@ fn status_page_reports_the_raft_status_of_a_region() {
     stop(node);
 }
 
-/// Data written without replication survives the upgrade, after which an unreplicated node cannot
-/// open the directory.
+/// A directory of format 1 has a bootstrapped RocksDB, and no Raft log.
 #[test]
 fn unreplicated_directory_is_upgraded_to_raft_logs() {
+    let (pd_server, cluster) = start_pd();
     let dir = tempfile::tempdir().unwrap();
-    let node = NodeBuilder::new(quick(dir.path()))
-        .start_on(server::RocksEngines)
-        .unwrap();
-    put(&node, b"k", b"before");
-    stop(node);
+
+    // The node asks at its previous address whether the store still runs there.
+    let previous_port = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut store = metapb::Store::default();
+    store.set_address(previous_port.local_addr().unwrap().to_string());
+    store.set_version(server::COMPATIBLE_VERSION.to_owned());
+
+    let engine = RocksEngine::open(dir.path().join("db"), &Config::pd_engine()).unwrap();
+    block_on(bootstrap(&engine, &cluster.pd, &mut store, ApiVersion::V1)).unwrap();
+
+    let mut batch = engine.write_batch();
+    batch.put(Cf::Default, &keys::data_key(b"k"), b"before");
+    engine.write(batch, &WriteOptions::default()).unwrap();
+    drop(engine);
+
+    let mut config = quick(dir.path());
+    config.pd.endpoints = pd_server.client_urls().to_vec();
     for _ in 0..2 {
-        let node = Node::start(quick(dir.path())).unwrap();
+        let node = Node::start(config.clone()).unwrap();
         assert_eq!(get(&node, b"k"), Some(b"before".to_vec()));
+
         put(&node, b"l", b"after");
         assert_eq!(get(&node, b"l"), Some(b"after".to_vec()));
         stop(node);
     }
-    let alone = NodeBuilder::new(quick(dir.path())).start_on(server::RocksEngines);
-    let rejected = alone.err().unwrap().to_string();
-    assert!(rejected.contains("Raft logs"), "{rejected}");
+
+    let mark = std::fs::read_to_string(dir.path().join("FORMAT")).unwrap();
+    assert!(mark.starts_with("format = 2\n"), "{mark}");
+    cluster.end(pd_server);
 }
 
 /// Returns whether the node is the deadlock detector leader. A follower rejects detect requests.
@@ -301,6 +320,40 @@ fn three_nodes_keep_three_replicas_and_lose_one_of_them() {
     cluster.put(b"l", b"without one");
     assert_eq!(cluster.get(b"k"), b"together");
     assert_eq!(cluster.get(b"l"), b"without one");
+    cluster.end(pd_server);
+}
+
+/// After all stores have stopped, the first one to return has no quorum. It must start anyway, and
+/// receive Raft messages, or no region would ever elect a leader.
+#[test]
+fn node_starts_before_its_region_has_a_leader() {
+    let (pd_server, mut cluster) = start_pd();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let start = |data_dir: &Path| {
+        let mut config = quick(data_dir);
+        config.pd.endpoints = pd_server.client_urls().to_vec();
+        Node::start(config).unwrap()
+    };
+
+    for dir in &dirs {
+        cluster.nodes.push(Some(start(dir.path())));
+    }
+    cluster.until_replicated();
+    cluster.put(b"k", b"v");
+    cluster.nodes.drain(..).flatten().for_each(stop);
+
+    let first = start(dirs[0].path());
+    let mut request = RawGetRequest::default();
+    request.set_context(context(&first));
+    request.set_key(b"k".to_vec());
+    let response = client(&first).raw_get(&request).unwrap();
+    assert!(response.has_region_error(), "{response:?}");
+
+    cluster.nodes.push(Some(first));
+    for dir in &dirs[1..] {
+        cluster.nodes.push(Some(start(dir.path())));
+    }
+    assert_eq!(cluster.get(b"k"), b"v");
     cluster.end(pd_server);
 }
 

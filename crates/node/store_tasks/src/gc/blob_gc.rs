@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use engine_traits::{BlobGc, KvEngine as _, SpaceNeed};
+use engine_traits::{BlobGc, KvEngine, SpaceNeed};
 use kv::DiskStatus;
+use raftkv::RaftEngine;
 use runtime::{Elapsed, Shutdown, Timer};
-
-use crate::node_engine::NodeEngine;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A running GC keeps copying blobs until it is stopped, even if no garbage is left.
 const RUNNING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`, on a thread that may block.
-pub(crate) async fn run(regions: impl NodeEngine, timer: Timer, stop: Shutdown) {
+pub(crate) async fn run(regions: RaftEngine<impl KvEngine>, timer: Timer, stop: Shutdown) {
     let mut interval = IDLE_INTERVAL;
 
     while timer.timeout(interval, stop.wait()).await == Err(Elapsed) {

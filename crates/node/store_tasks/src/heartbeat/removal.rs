@@ -3,13 +3,13 @@
 //! The stores that an unsafe recovery has removed may still have a quorum of their old regions.
 //! They would acknowledge writes from clients with a cached route, which the cluster never gets.
 
+use engine_traits::KvEngine;
+use raftkv::RaftEngine;
 use raftstore::RecoveryStep;
-
-use crate::node_engine::NodeEngine;
 
 /// Fences all replicas of the store, and keeps their data. A fenced replica responds with
 /// `NotLeader`, so its clients ask PD for the current route.
-pub(crate) async fn stop_serving(regions: &impl NodeEngine) {
+pub(crate) async fn stop_serving(regions: &RaftEngine<impl KvEngine>) {
     let mut fences = Vec::new();
 
     // A split may create replicas between a report and its fences.

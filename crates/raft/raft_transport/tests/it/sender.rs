@@ -1,32 +1,27 @@
-//! Raft messages from one node to another.
+//! What a sender delivers, and what it reports as lost, among stores that come and go.
 
 use std::collections::HashMap;
 use std::io::Cursor;
-use std::path::Path;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::channel::{mpsc, oneshot};
+use futures::channel::mpsc;
 use futures::executor::block_on;
+use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _};
-use grpcio::Environment;
-use kvproto::metapb::Store;
+use grpcio::{ChannelBuilder, Environment, ServerBuilder, ServerCredentials};
 use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotCFFile};
-use online_config::ReadableSize;
-use pd_client::{PdClient as _, RpcClient};
+use kvproto::tikvpb::create_tikv;
 use protobuf::Message as _;
 use raft_transport::{
-    InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotFiles, SnapshotInbox,
+    Addresses, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox, RaftReports,
+    RaftService, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox, SnapshotLimits,
 };
-use runtime::Runtime;
+use runtime::{Runtime, ShutdownTrigger, shutdown_pair};
 use security::Security;
-use server::config::Config;
-use server::{Node, NodeBuilder};
 use tempfile::TempDir;
 use test_tools::tier::time_limit;
-
-use crate::fixture::{MemEngines, config, start, stop};
-use crate::regions::TestRegions;
 
 /// How long a test waits for an expected event.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,8 +36,6 @@ struct Recorder {
     ended: mpsc::UnboundedSender<SnapshotEnd>,
     /// Holding this lock blocks the delivery of messages.
     gate: Arc<Mutex<()>>,
-    /// Triggered by the first received message.
-    first_received: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl RaftInbox for Recorder {
@@ -50,7 +43,6 @@ impl RaftInbox for Recorder {
         drop(self.gate.lock().unwrap());
         // The test may have ended.
         let _ = self.received.unbounded_send(message);
-        drop(self.first_received.lock().unwrap().take());
         Ok(())
     }
 }
@@ -77,9 +69,26 @@ impl SnapshotInbox for Recorder {
     }
 }
 
-/// A node without regions that exchanges Raft messages with other stores.
+/// The addresses of a cluster's stores, as PD would list them.
+#[derive(Default)]
+struct AddressBook(Mutex<HashMap<u64, SocketAddr>>);
+
+impl Addresses for AddressBook {
+    fn address(&self, store_id: u64) -> BoxFuture<'static, Result<String, NoAddress>> {
+        let address = match self.0.lock().unwrap().get(&store_id) {
+            Some(address) => Ok(address.to_string()),
+            None => Err(NoAddress::Unknown("unknown store".to_owned())),
+        };
+        ready(address).boxed()
+    }
+}
+
+/// A store without regions that exchanges Raft messages with other stores.
 pub(crate) struct Member {
-    pub(crate) node: Node,
+    pub(crate) store_id: u64,
+    pub(crate) addr: SocketAddr,
+    /// Holds the snapshots that are being received.
+    pub(crate) dir: TempDir,
     pub(crate) client: RaftClient,
     received: mpsc::UnboundedReceiver<RaftMessage>,
     lost: mpsc::UnboundedReceiver<RaftMessage>,
@@ -87,25 +96,63 @@ pub(crate) struct Member {
     pub(crate) snapshots: mpsc::UnboundedReceiver<Vec<u8>>,
     pub(crate) ended: mpsc::UnboundedReceiver<SnapshotEnd>,
     gate: Arc<Mutex<()>>,
+    server: grpcio::Server,
+    runtime: Runtime,
+    _stop_client: ShutdownTrigger,
+    /// The client holds its threads only weakly.
+    _client_env: Arc<Environment>,
 }
 
 impl Member {
-    pub(crate) fn start(config: Config, engines: &MemEngines) -> Member {
-        Member::start_with(config, engines, |regions, _| regions)
+    fn receive(&mut self) -> RaftMessage {
+        block_on(self.received.next()).unwrap()
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let closed = self.server.shutdown();
+        self.server.cancel_all_calls();
+        block_on(closed).unwrap();
+
+        self.runtime.shutdown();
+    }
+}
+
+pub(crate) struct Cluster {
+    id: u64,
+    addresses: Arc<AddressBook>,
+    /// The limit of the stores that start from now on.
+    message_bytes_max: usize,
+}
+
+impl Cluster {
+    pub(crate) fn new() -> Cluster {
+        Cluster {
+            id: 7,
+            addresses: Arc::default(),
+            message_bytes_max: 64 << 20,
+        }
     }
 
-    /// `with` may modify the regions; it receives a future that resolves on the first message.
-    fn start_with(
-        config: Config,
-        engines: &MemEngines,
-        with: impl FnOnce(TestRegions, oneshot::Receiver<()>) -> TestRegions,
-    ) -> Member {
+    pub(crate) fn register(&self, store_id: u64, addr: SocketAddr) {
+        self.addresses.0.lock().unwrap().insert(store_id, addr);
+    }
+
+    /// Starts a store on a port that the OS chooses, and registers it.
+    pub(crate) fn start_store(&self, store_id: u64) -> Member {
+        let runtime = Runtime::system("transport-test", 1).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let identity = ServiceIdentity {
+            cluster_id: self.id,
+            store_id,
+        };
+
         let (received_by, received) = mpsc::unbounded();
         let (lost_by, lost) = mpsc::unbounded();
         let (unreachable_by, unreachable) = mpsc::unbounded();
         let (snapshots_by, snapshots) = mpsc::unbounded();
         let (ended_by, ended) = mpsc::unbounded();
-        let (on_first, first_received) = oneshot::channel();
         let gate = Arc::new(Mutex::new(()));
         let recorder = Arc::new(Recorder {
             received: received_by,
@@ -114,75 +161,70 @@ impl Member {
             snapshots: snapshots_by,
             ended: ended_by,
             gate: gate.clone(),
-            first_received: Mutex::new(Some(on_first)),
         });
-        let (_, elected) = oneshot::channel();
-        let mut client = None;
-        let node = NodeBuilder::new(config)
-            .start_with(engines.clone(), |on| {
-                client = Some(on.raft_client(recorder.clone()));
-                let regions = TestRegions::open(on, elected.shared(), mpsc::unbounded().0)?;
-                Ok(with(regions.with_inbox(recorder), first_received))
-            })
+
+        let service = RaftService::new(identity)
+            .with_raft_inbox(recorder.clone())
+            .with_snapshot_inbox(recorder.clone(), dir.path().join("snap"), &runtime)
             .unwrap();
+        let (server, addr) = serve(create_tikv(service));
+        self.register(store_id, addr);
+
+        let client_env = Arc::new(Environment::new(1));
+        let (stop_client, shutdown) = shutdown_pair();
+        let client = RaftClient::new(Links {
+            identity,
+            addresses: self.addresses.clone(),
+            security: Security::disabled(),
+            env: Arc::downgrade(&client_env),
+            settings: ConnectionSettings {
+                message_bytes_max: self.message_bytes_max,
+                keepalive_time: Duration::from_secs(10),
+                keepalive_timeout: TIMEOUT,
+            },
+            runtime: runtime.clone(),
+            shutdown,
+            reports: recorder,
+            snapshots: Arc::new(SnapshotLimits::new(32, 0, runtime.clone())),
+        });
+
         Member {
-            node,
-            client: client.unwrap(),
+            store_id,
+            addr,
+            dir,
+            client,
             received,
             lost,
             unreachable,
             snapshots,
             ended,
             gate,
+            server,
+            runtime,
+            _stop_client: stop_client,
+            _client_env: client_env,
         }
-    }
-
-    pub(crate) fn store_id(&self) -> u64 {
-        self.node.identity().store_id
-    }
-
-    fn receive(&mut self) -> RaftMessage {
-        block_on(self.received.next()).unwrap()
     }
 }
 
-/// A cluster whose first store has no Raft inbox.
-pub(crate) struct Cluster {
-    pub(crate) pd: Node,
-    dirs: Vec<TempDir>,
-}
+/// Serves `service` on loopback. Like a store, it accepts messages of any size and frequent pings.
+pub(crate) fn serve(service: grpcio::Service) -> (grpcio::Server, SocketAddr) {
+    let env = Arc::new(Environment::new(1));
+    let args = ChannelBuilder::new(env.clone())
+        .max_receive_message_len(i32::MAX)
+        .stream_initial_window_size(2 << 20)
+        .http2_max_ping_strikes(i32::MAX)
+        .build_args();
+    let mut server = ServerBuilder::new(env)
+        .channel_args(args)
+        .register_service(service)
+        .build()
+        .unwrap();
 
-impl Cluster {
-    pub(crate) fn start() -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
-        Cluster {
-            pd: start(dir.path()),
-            dirs: vec![dir],
-        }
-    }
-
-    fn config(&self, dir: &Path) -> Config {
-        let mut config = config(dir);
-        config.pd.endpoints.clone_from(&self.pd.addrs().pd);
-        config
-    }
-
-    /// Returns the configuration for a joining store.
-    pub(crate) fn joining(&mut self) -> Config {
-        let dir = tempfile::tempdir().unwrap();
-        let config = self.config(dir.path());
-        self.dirs.push(dir);
-        config
-    }
-
-    pub(crate) fn join(&mut self) -> Member {
-        Member::start(self.joining(), &MemEngines::new())
-    }
-
-    pub(crate) fn stop(self, members: impl IntoIterator<Item = Member>) {
-        members.into_iter().for_each(|member| stop(member.node));
-        stop(self.pd);
-    }
+    let insecure = ServerCredentials::insecure();
+    let port = server.add_listening_port("127.0.0.1:0", insecure).unwrap();
+    server.start();
+    (server, SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
 fn message(region_id: u64, store_id: u64, index: u64) -> RaftMessage {
@@ -203,11 +245,13 @@ fn long_message(store_id: u64, index: u64, bytes: usize) -> RaftMessage {
 fn messages_of_a_region_arrive_in_their_order() {
     const REGIONS: u64 = 7;
     const EACH: u64 = 1000;
-    let mut cluster = Cluster::start();
-    let (from, mut to) = (cluster.join(), cluster.join());
+    let cluster = Cluster::new();
+    let from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+
     for index in 0..EACH {
         for region_id in 0..REGIONS {
-            from.client.send(message(region_id, to.store_id(), index));
+            from.client.send(message(region_id, to.store_id, index));
         }
     }
     let mut next = HashMap::new();
@@ -217,29 +261,26 @@ fn messages_of_a_region_arrive_in_their_order() {
         assert_eq!(came.get_message().get_index(), *next);
         *next += 1;
     }
-    cluster.stop([from, to]);
 }
 
 #[test]
 fn unreachable_store_is_reported_and_found_at_its_new_address() {
     let runtime = Runtime::system("transport-test", 1).unwrap();
-    let mut cluster = Cluster::start();
-    let mut from = cluster.join();
-    let (dir, engines) = (tempfile::tempdir().unwrap(), MemEngines::new());
-    let mut to = Member::start(cluster.config(dir.path()), &engines);
-    let store_id = to.store_id();
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+    let store_id = to.store_id;
     from.client.send(message(1, store_id, 1));
     assert_eq!(to.receive().get_region_id(), 1);
 
-    stop(to.node);
+    drop(to);
     assert_eq!(block_on(from.unreachable.next()), Some(store_id));
     from.client.send(message(2, store_id, 1));
     let lost = block_on(from.lost.next()).unwrap();
     assert_eq!(lost.get_region_id(), 2);
 
     // The OS chooses another port.
-    let mut to = Member::start(cluster.config(dir.path()), &engines);
-    assert_eq!(to.store_id(), store_id);
+    let mut to = cluster.start_store(2);
     let arrives = async {
         loop {
             from.client.send(message(3, store_id, 1));
@@ -252,7 +293,6 @@ fn unreachable_store_is_reported_and_found_at_its_new_address() {
     };
     let arrived = block_on(runtime.timer.timeout(time_limit(TIMEOUT), arrives));
     assert_eq!(arrived.ok(), Some(3));
-    cluster.stop([from, to]);
     runtime.shutdown();
 }
 
@@ -260,13 +300,14 @@ fn unreachable_store_is_reported_and_found_at_its_new_address() {
 #[test]
 fn full_queue_reports_every_dropped_message() {
     const SENT: u64 = 20_000;
-    let mut cluster = Cluster::start();
-    let (mut from, mut to) = (cluster.join(), cluster.join());
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+
     let gate = to.gate.clone();
     let closed = gate.lock().unwrap();
     for index in 0..SENT {
-        from.client
-            .send(long_message(to.store_id(), index, 4 << 10));
+        from.client.send(long_message(to.store_id, index, 4 << 10));
     }
     let index = |message: RaftMessage| message.get_message().get_index();
     let mut lost = Vec::new();
@@ -279,89 +320,54 @@ fn full_queue_reports_every_dropped_message() {
     for expected in arriving {
         assert_eq!(index(to.receive()), expected);
     }
-    cluster.stop([from, to]);
 }
 
 #[test]
 fn large_message_is_sent_unbatched_and_oversized_one_is_dropped() {
-    let mut cluster = Cluster::start();
-    let mut narrow = cluster.joining();
-    narrow.storage.storage.max_write_size = ReadableSize::mb(5);
-    narrow.server.max_grpc_recv_msg_len = ReadableSize::mb(7);
-    let mut from = Member::start(narrow, &MemEngines::new());
-    let mut to = cluster.join();
+    let cluster = Cluster {
+        message_bytes_max: 7 << 20,
+        ..Cluster::new()
+    };
+    let mut from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+
     for (index, bytes) in (0..).zip([0, 6 << 20, 7 << 20, 0]) {
-        from.client.send(long_message(to.store_id(), index, bytes));
+        from.client.send(long_message(to.store_id, index, bytes));
     }
     let arrived = [(); 3].map(|()| to.receive().get_message().get_index());
     assert_eq!(arrived, [0, 1, 3]);
     let lost = block_on(from.lost.next()).unwrap();
     assert_eq!(lost.get_message().get_index(), 2);
-    cluster.stop([from, to]);
 }
 
 #[test]
 fn message_to_an_unknown_store_is_reported_as_lost() {
-    let mut cluster = Cluster::start();
-    let mut from = cluster.join();
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
     from.client.send(message(5, 4711, 1));
     assert_eq!(block_on(from.lost.next()).unwrap().get_region_id(), 5);
     assert_eq!(block_on(from.unreachable.next()), Some(4711));
-    cluster.stop([from]);
 }
 
 /// A store of another cluster has taken over the address, and even has the same store id.
 #[test]
 fn store_of_another_cluster_rejects_messages() {
-    let (mut ours, mut theirs) = (Cluster::start(), Cluster::start());
-    let mut from = ours.join();
-    let mut foreign = theirs.join();
-    while foreign.store_id() <= from.store_id() {
-        stop(std::mem::replace(&mut foreign, theirs.join()).node);
-    }
-    register(&ours, foreign.store_id(), &foreign.node.addrs().advertised);
+    let ours = Cluster::new();
+    let theirs = Cluster {
+        id: ours.id + 1,
+        ..Cluster::new()
+    };
+    let mut from = ours.start_store(1);
+    let mut foreign = theirs.start_store(2);
+    ours.register(foreign.store_id, foreign.addr);
 
-    from.client.send(message(1, foreign.store_id(), 1));
+    from.client.send(message(1, foreign.store_id, 1));
     let recorder = block_on(from.unreachable.next());
-    assert_eq!(recorder, Some(foreign.store_id()));
+    assert_eq!(recorder, Some(foreign.store_id));
     assert!(
         foreign.received.try_recv().is_err(),
         "the message was accepted"
     );
-    ours.stop([from]);
-    theirs.stop([foreign]);
-}
-
-/// After a full cluster restart, each node must receive messages before its own startup has
-/// finished.
-#[test]
-fn other_stores_reach_a_node_that_waits_for_its_regions() {
-    let runtime = Runtime::system("transport-test", 1).unwrap();
-    let mut cluster = Cluster::start();
-    let from = cluster.join();
-    let (dir, engines) = (tempfile::tempdir().unwrap(), MemEngines::new());
-    let config = cluster.config(dir.path());
-    let to = Member::start(config.clone(), &engines);
-    let store_id = to.store_id();
-    stop(to.node);
-
-    let (end, mut ended) = oneshot::channel::<()>();
-    let (client, timer) = (from.client.clone(), runtime.timer.clone());
-    let sending = runtime.spawner.spawn(async move {
-        while let Ok(None) = ended.try_recv() {
-            client.send(message(1, store_id, 1));
-            timer.sleep(Duration::from_millis(50)).await;
-        }
-    });
-    let mut to = Member::start_with(config, &engines, |regions, first_received| {
-        regions.open_after(first_received.map(drop))
-    });
-    let came = to.received.try_recv();
-    assert!(came.is_ok(), "nothing reached it before its start was over");
-    drop(end);
-    block_on(sending).unwrap();
-    cluster.stop([from, to]);
-    runtime.shutdown();
 }
 
 /// Builds the message of a snapshot with one file.
@@ -376,42 +382,25 @@ pub(crate) fn snapshot(store_id: u64, content: &[u8]) -> RaftMessage {
     message
 }
 
-/// Registers a store at this address with the PD of `cluster`.
-pub(crate) fn register(cluster: &Cluster, store_id: u64, address: &str) {
-    let runtime = Runtime::system("transport-test", 1).unwrap();
-    let pd = RpcClient::connect(
-        pd_client::Config::new(cluster.pd.addrs().pd.clone()),
-        Security::disabled(),
-        Arc::new(Environment::new(1)),
-        &runtime,
-    );
-    let pd = block_on(pd).unwrap();
-    let mut store = Store::default();
-    store.set_id(store_id);
-    store.set_address(address.to_owned());
-    store.set_version(server::COMPATIBLE_VERSION.to_owned());
-    block_on(pd.put_store(store)).unwrap();
-    pd.close();
-    runtime.shutdown();
-}
-
 #[test]
 fn snapshot_arrives_complete_or_is_reported_as_failed() {
-    let mut cluster = Cluster::start();
-    let (mut from, mut to) = (cluster.join(), cluster.join());
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+
     let content: Vec<u8> = (0..3_500_000_u32).map(|number| number as u8).collect();
     let snapshot = |store_id| snapshot(store_id, &content);
     let mut ended = || block_on(from.ended.next()).unwrap();
 
     from.client
-        .send_snapshot(snapshot(to.store_id()), Cursor::new(content.clone()));
+        .send_snapshot(snapshot(to.store_id), Cursor::new(content.clone()));
     assert_eq!(ended(), SnapshotEnd::Arrived);
     assert_eq!(block_on(to.snapshots.next()).unwrap(), content);
 
     let mut wrong = content.clone();
     wrong[3_000_000] ^= 1;
     from.client
-        .send_snapshot(snapshot(to.store_id()), Cursor::new(wrong));
+        .send_snapshot(snapshot(to.store_id), Cursor::new(wrong));
     assert_eq!(ended(), SnapshotEnd::Failed);
     from.client
         .send_snapshot(snapshot(4711), Cursor::new(content));
@@ -420,5 +409,4 @@ fn snapshot_arrives_complete_or_is_reported_as_failed() {
         to.snapshots.try_recv().is_err(),
         "the snapshot was accepted"
     );
-    cluster.stop([from, to]);
 }

@@ -10,18 +10,14 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::{FutureExt as _, StreamExt as _};
-use grpcio::{
-    ClientStreamingSink, Environment, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
-    ServerBuilder, ServerCredentials,
-};
+use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use kvproto::raft_serverpb::{Done, SnapshotChunk};
 use kvproto::tikvpb::{Tikv, create_tikv};
 use raft_transport::SnapshotEnd;
 use runtime::Runtime;
 use test_tools::tier::time_limit;
 
-use crate::fixture::MemEngines;
-use crate::transport::{Cluster, Member, TIMEOUT, register, snapshot};
+use crate::sender::{Cluster, TIMEOUT, serve, snapshot};
 
 const MIB: usize = 1 << 20;
 /// The bytes that a store may have received, but not written, when its connection is broken.
@@ -52,7 +48,7 @@ struct Proxy {
     passed: AtomicU64,
     /// Only the next connection that forwards this many bytes is broken.
     break_at: AtomicU64,
-    /// The store's data directory.
+    /// The directory into which the store receives snapshots.
     data_dir: PathBuf,
     runtime: Runtime,
 }
@@ -152,15 +148,14 @@ fn snapshot_resumes_after_a_broken_connection() {
     const BREAK_AT: usize = 48 * MIB;
     /// Bytes that gRPC may have buffered without delivering them.
     const BUFFERED_MAX: usize = 24 * MIB;
-    let mut cluster = Cluster::start();
-    let mut from = cluster.join();
-    let config = cluster.joining();
-    let data_dir = config.storage.data_dir.clone();
-    let mut to = Member::start(config, &MemEngines::new());
-    let proxy = Proxy::start(to.node.addrs().listen.unwrap(), data_dir);
-    register(&cluster, to.store_id(), &proxy.addr.to_string());
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
+    let mut to = cluster.start_store(2);
+    let proxy = Proxy::start(to.addr, to.dir.path().to_owned());
+    cluster.register(to.store_id, proxy.addr);
+
     let content = content(SIZE);
-    let message = snapshot(to.store_id(), &content);
+    let message = snapshot(to.store_id, &content);
     proxy.break_at.store(BREAK_AT as u64, Ordering::SeqCst);
 
     let files = Cursor::new(content.clone());
@@ -177,7 +172,7 @@ fn snapshot_resumes_after_a_broken_connection() {
     from.client.send_snapshot(message, Cursor::new(content));
     assert_eq!(block_on(from.ended.next()), Some(SnapshotEnd::Failed));
     assert!(from.ended.try_recv().is_err() && to.snapshots.try_recv().is_err());
-    cluster.stop([from, to]);
+    drop((from, to));
     proxy.stop();
 }
 
@@ -228,8 +223,8 @@ impl Tikv for Plain {
 #[test]
 fn store_without_resume_support_gets_the_whole_snapshot_again() {
     const STORE: u64 = 4711;
-    let mut cluster = Cluster::start();
-    let mut from = cluster.join();
+    let cluster = Cluster::new();
+    let mut from = cluster.start_store(1);
     let content = content(5 * MIB);
     let (streams_by, streams) = mpsc::unbounded();
     let plain = Plain {
@@ -237,13 +232,8 @@ fn store_without_resume_support_gets_the_whole_snapshot_again() {
         is_broken: Arc::default(),
         streams: streams_by,
     };
-    let env = Arc::new(Environment::new(1));
-    let server = ServerBuilder::new(env).register_service(create_tikv(plain));
-    let mut server = server.build().unwrap();
-    let insecure = ServerCredentials::insecure();
-    let port = server.add_listening_port("127.0.0.1:0", insecure).unwrap();
-    server.start();
-    register(&cluster, STORE, &format!("127.0.0.1:{port}"));
+    let (mut server, addr) = serve(create_tikv(plain));
+    cluster.register(STORE, addr);
 
     let files = Cursor::new(content.clone());
     let message = snapshot(STORE, &content);
@@ -255,5 +245,4 @@ fn store_without_resume_support_gets_the_whole_snapshot_again() {
     assert!(streams[0].len() > content.len() / 2 && streams[0].len() < content.len());
     assert!(streams[1].is_empty(), "the offset query carries no data");
     assert!(streams[2] == content);
-    cluster.stop([from]);
 }
