@@ -12,9 +12,7 @@ pub mod signal;
 mod startup;
 mod status;
 
-pub use grpc::{
-    BuilderFactory, GrpcBuilderFactory, Server, ServerOptions, ServerSetup, ServiceFactory,
-};
+pub use grpc::ServiceFactory;
 pub use node::{Addrs, Node, NodeBuilder};
 pub use node_config::{COMPATIBLE_VERSION, Error, Result, raise_open_file_limit};
 pub use roles_reference::roles_reference;

@@ -35,5 +35,5 @@ pub use forward::ForwardTargets;
 pub use health::{HealthService, ServingStatus};
 pub use in_flight::InFlight;
 pub use message::Failure;
-pub use service::Service;
+pub use service::{Service, ServiceParts};
 pub use slow_log::SlowLog;

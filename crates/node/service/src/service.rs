@@ -5,13 +5,10 @@
 //! futures are in [`crate::txn`] and [`crate::raw`]. This module contains no storage logic.
 
 use std::future::Future;
-use std::io;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
-use data_files::DataFiles;
 use futures::channel::mpsc;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
@@ -23,8 +20,8 @@ use kvproto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchRaftMessage, Tikv};
 use lock_manager::LockManager;
 use protobuf::Message;
-use raft_transport::{RaftService, reject_stream};
-use runtime::{Clock, Runtime};
+use raft_transport::{RaftService, ServiceIdentity, reject_stream};
+use runtime::Clock;
 use security::Caller;
 use storage::Storage;
 use tracker::TrackerHandle;
@@ -32,6 +29,7 @@ use tracker::TrackerHandle;
 use crate::authorization::java::{self, ClientKind};
 use crate::authorization::{AccessControl, Claims};
 use crate::batch::{GrpcYield, WaitingBytes};
+use crate::call::Call;
 use crate::feedback::HealthFeedback;
 use crate::forward::{Forward, ForwardTargets};
 use crate::in_flight::InFlight;
@@ -43,27 +41,48 @@ use crate::{
     batch, feedback, flashback, metrics, pessimistic, pipelined, pushdown, raw, replicas, split,
     txn,
 };
-use raft_transport::{RaftInbox, ServiceIdentity, SnapshotInbox};
 
-/// The maximum size of an outgoing message, unless `with_message_bytes_max` overrides it.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// What a [`Service`] needs beside its storage.
+pub struct ServiceParts {
+    /// The store that the service serves as. It rejects requests for another cluster.
+    pub identity: ServiceIdentity,
+    /// Times the requests.
+    pub clock: Clock,
+    /// Receives Raft messages and snapshots from other stores.
+    pub raft: RaftService,
+    /// Checks the role and the keys of each request. Without it, every caller may send every
+    /// request.
+    pub access: Option<AccessControl>,
+    /// The stores that a call may name in `tikv-forwarded-host`. Without them, such a call returns
+    /// `UNIMPLEMENTED`.
+    pub forward_targets: Option<Arc<dyn ForwardTargets>>,
+    /// Lets a `BatchCommands` stream respond to a burst of messages with one message.
+    pub grpc_yield: Option<GrpcYield>,
+    /// Logs slow requests.
+    pub slow_log: SlowLog,
+    /// The maximum size of an outgoing message. A larger one is never sent, because gRPC would end
+    /// its stream.
+    pub message_bytes_max: usize,
+}
 
-/// The `Tikv` service over a storage.
+/// The `Tikv` service over a storage. gRPC has a clone on each of its threads, and clones share
+/// their state.
 pub struct Service<E: Engine, L: LockManager, F: KvFormat> {
     pub(crate) storage: Storage<E, L, F>,
+
+    // `ServiceParts` describes these.
     pub(crate) identity: ServiceIdentity,
     pub(crate) clock: Clock,
-    pub(crate) in_flight: InFlight,
-    pub(crate) slow_log: SlowLog,
-    pub(crate) feedback: HealthFeedback,
-    pub(crate) message_bytes_max: usize,
-    pub(crate) waiting_bytes: WaitingBytes,
-    pub(crate) grpc_yield: Option<GrpcYield>,
-    /// Without it, every caller may send every request.
+    raft: RaftService,
     pub(crate) access: Option<AccessControl>,
-    /// Receives Raft messages and snapshots from other stores.
-    stores: RaftService,
     forward_targets: Option<Arc<dyn ForwardTargets>>,
+    pub(crate) grpc_yield: Option<GrpcYield>,
+    pub(crate) slow_log: SlowLog,
+    pub(crate) message_bytes_max: usize,
+
+    pub(crate) in_flight: InFlight,
+    pub(crate) feedback: HealthFeedback,
+    pub(crate) waiting_bytes: WaitingBytes,
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
@@ -72,124 +91,50 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
             storage: self.storage.clone(),
             identity: self.identity,
             clock: self.clock.clone(),
-            in_flight: self.in_flight.clone(),
-            slow_log: self.slow_log.clone(),
-            feedback: self.feedback.clone(),
-            message_bytes_max: self.message_bytes_max,
-            waiting_bytes: self.waiting_bytes.clone(),
-            grpc_yield: self.grpc_yield.clone(),
+            raft: self.raft.clone(),
             access: self.access.clone(),
-            stores: self.stores.clone(),
             forward_targets: self.forward_targets.clone(),
+            grpc_yield: self.grpc_yield.clone(),
+            slow_log: self.slow_log.clone(),
+            message_bytes_max: self.message_bytes_max,
+            in_flight: self.in_flight.clone(),
+            feedback: self.feedback.clone(),
+            waiting_bytes: self.waiting_bytes.clone(),
         }
     }
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
-    /// Returns the store that this service serves as.
-    pub fn identity(&self) -> ServiceIdentity {
-        self.identity
-    }
-
-    /// Creates a service that serves `storage` as the store `identity`.
-    pub fn new(storage: Storage<E, L, F>, identity: ServiceIdentity, clock: Clock) -> Self {
+    /// Creates the service of `storage`. `create_tikv` registers it with a gRPC server.
+    pub fn new(storage: Storage<E, L, F>, parts: ServiceParts) -> Self {
         metrics::register();
+        let feedback = HealthFeedback::new(parts.identity.store_id, parts.clock.clone());
+
         Service {
             storage,
-            feedback: HealthFeedback::new(identity.store_id, clock.clone()),
-            identity,
-            clock,
+            identity: parts.identity,
+            clock: parts.clock,
+            raft: parts.raft,
+            access: parts.access,
+            forward_targets: parts.forward_targets,
+            grpc_yield: parts.grpc_yield,
+            slow_log: parts.slow_log,
+            message_bytes_max: parts.message_bytes_max,
             in_flight: InFlight::default(),
-            slow_log: SlowLog::default(),
-            message_bytes_max: MESSAGE_BYTES_MAX,
+            feedback,
             waiting_bytes: WaitingBytes::default(),
-            grpc_yield: None,
-            access: None,
-            stores: RaftService::new(identity),
-            forward_targets: None,
         }
+    }
+
+    /// Returns the counter of the requests in flight, through which a shutdown drains the service.
+    pub fn in_flight(&self) -> InFlight {
+        self.in_flight.clone()
     }
 
     /// Makes the service run all commands in the pool: see [`Storage::in_pool`].
     pub(crate) fn in_pool(mut self) -> Self {
         self.storage = self.storage.in_pool();
         self
-    }
-
-    /// Logs slow requests to `slow_log`, using its threshold.
-    #[must_use]
-    pub fn with_slow_log(mut self, slow_log: SlowLog) -> Self {
-        self.slow_log = slow_log;
-        self
-    }
-
-    /// Returns the counter of requests in flight, shared by this service and its clones.
-    pub fn in_flight(&self) -> InFlight {
-        self.in_flight.clone()
-    }
-
-    /// Sets the maximum size of an outgoing message. A larger one is never sent, because gRPC would
-    /// end its stream.
-    #[must_use]
-    pub fn with_message_bytes_max(mut self, bytes: usize) -> Self {
-        self.message_bytes_max = bytes;
-        self
-    }
-
-    /// Lets `BatchCommands` streams answer a burst of messages with one message.
-    #[must_use]
-    pub fn with_grpc_yield(mut self, grpc_yield: GrpcYield) -> Self {
-        self.grpc_yield = Some(grpc_yield);
-        self
-    }
-
-    /// Checks the role and the keys of each request.
-    #[must_use]
-    pub fn with_access_control(mut self, access: AccessControl) -> Self {
-        raft_transport::set_gate(&mut self.stores, access.gate.clone());
-        self.access = Some(access);
-        self
-    }
-
-    /// Forwards the calls that name one of `targets` in `tikv-forwarded-host`. Without targets,
-    /// such calls return `UNIMPLEMENTED`.
-    #[must_use]
-    pub fn with_forwarding(mut self, targets: Arc<dyn ForwardTargets>) -> Self {
-        self.forward_targets = Some(targets);
-        self
-    }
-
-    /// Passes Raft messages from other stores to `inbox`. Without one, `Raft` and `BatchRaft`
-    /// return `UNIMPLEMENTED`.
-    #[must_use]
-    pub fn with_raft_inbox(mut self, inbox: Arc<dyn RaftInbox>) -> Self {
-        self.stores = self.stores.with_raft_inbox(inbox);
-        self
-    }
-
-    /// Writes snapshots through `data_files`. It must precede the snapshot inbox.
-    #[must_use]
-    pub fn with_data_files(mut self, data_files: DataFiles) -> Self {
-        raft_transport::set_data_files(&mut self.stores, data_files);
-        self
-    }
-
-    /// Passes snapshots from other stores to `inbox`, staging their files in `dir`, which this call
-    /// empties. Without an inbox, `Snapshot` returns `UNIMPLEMENTED`.
-    pub fn with_snapshot_inbox(
-        mut self,
-        inbox: Arc<dyn SnapshotInbox>,
-        dir: PathBuf,
-        runtime: &Runtime,
-    ) -> io::Result<Self> {
-        self.stores = self.stores.with_snapshot_inbox(inbox, dir, runtime)?;
-        Ok(self)
-    }
-
-    /// Sets how many snapshots this service and its clones may receive at once, if they have a
-    /// snapshot inbox.
-    pub fn set_snapshot_limit(&self, count: usize) {
-        self.stores.set_snapshot_limit(count);
     }
 
     /// Returns the status for a request that arrives during shutdown. Clients treat it like an
@@ -206,7 +151,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         self.access.as_ref()?.gate.caller(ctx)
     }
 
-    /// Serves a unary request.
+    /// Returns the status for a request that this store must not execute: during shutdown, or if it
+    /// is meant for another cluster.
+    fn refusal(&self, request: &impl Request) -> Option<RpcStatus> {
+        self.stopping()
+            .or_else(|| self.wrong_cluster(request.context()))
+    }
+
+    /// Serves a unary request. `future` is the function that executes it, such as
+    /// [`txn::future_get`]; `Part` is what that function needs of the service, usually the storage.
     fn serve<Req, Resp, Part, Fut>(
         &self,
         rpc: RpcId,
@@ -220,39 +173,36 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
     {
+        // A client that cannot reach the leader's store asks this one to forward the request.
         if let Some(forward) = Forward::of(&ctx, self.forward_targets.as_ref()) {
             return ctx.spawn(forward.unary(rpc, self.caller(&ctx), request, sink));
         }
-        let arrived = self.clock.now();
+
         // Count the request first: either shutdown waits for it, or it sees the shutdown.
-        let mut call = self.begin(rpc, &request, arrived, ctx.peer());
-        let rejected = self.stopping();
-        if let Some(status) = rejected.or_else(|| self.wrong_cluster(request.context())) {
-            metrics::failed(rpc);
-            ctx.spawn(async move {
-                // The client may have disconnected.
-                let _ = sink.fail(status).await;
-                drop(call);
-            });
-            return;
+        let mut call = self.begin(rpc, &request, self.clock.now(), ctx.peer());
+        if let Some(status) = self.refusal(&request) {
+            return ctx.spawn(fail(call, sink, status));
         }
+
+        // The caller is identified only while the cluster checks roles.
         let gate = self.access.as_ref().map(|access| &access.gate);
         let mut caller = gate.and_then(|gate| gate.caller_if_active(&ctx));
         if caller.is_some() {
             call.client = ClientKind::of(&ctx);
         }
 
-        let reply = self.start(&call, caller.as_mut(), request, future);
+        let response = self.start(&call, caller.as_mut(), request, future);
         ctx.spawn(async move {
-            let mut response = reply.await;
+            let mut response = response.await;
             let elapsed = call.finish(&mut response);
-            let status = crate::call::broken(&response);
-            if let Some(status) = status.or_else(|| java::rejection_status(&call, &response)) {
-                metrics::failed(rpc);
-                // The client may have disconnected.
-                let _ = sink.fail(status).await;
-                return;
+
+            // Some failures have no field in the response that the client would read.
+            let failure =
+                crate::call::broken(&response).or_else(|| java::rejection_status(&call, &response));
+            if let Some(status) = failure {
+                return fail(call, sink, status).await;
             }
+
             call.deliver(message::size(&response));
             match sink.success(response).await {
                 Ok(()) => call.completed(elapsed),
@@ -260,6 +210,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             }
         });
     }
+}
+
+/// Ends a unary call with a gRPC status. The call is in flight until that has been sent.
+async fn fail<Resp>(call: Call, sink: UnarySink<Resp>, status: RpcStatus) {
+    metrics::failed(call.rpc());
+
+    // The client may have disconnected.
+    let _ = sink.fail(status).await;
 }
 
 /// Gives the transactional and raw handlers access to the storage.
@@ -276,8 +234,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> AsRef<HealthFeedback> for Service<E
     }
 }
 
-/// Generates the handler of the `Tikv` trait for each entry: its name, the function that creates
-/// its future, and its messages.
+/// Generates a unary handler of the `Tikv` trait for each line of [`crate::rpcs`]. The line
+/// `kv_get = txn::future_get: GetRequest => GetResponse` becomes a method `kv_get`, which passes
+/// its request and [`txn::future_get`] to [`Service::serve`]. Only BatchCommands uses `batch`.
 macro_rules! handle_request {
     ($(
         $handler:ident = $future:path: $request:ident => $response:ident $(, batch $case:ident)?;
@@ -308,17 +267,17 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
     ) {
         const RPC: RpcId = rpc_table::live("coprocessor_stream");
         let call = self.begin(RPC, &request, self.clock.now(), ctx.peer());
-        let forwarded = Forward::of(&ctx, self.forward_targets.as_ref()).map(|_| {
+
+        let not_forwarded = Forward::of(&ctx, self.forward_targets.as_ref()).map(|_| {
             let reason = "CoprocessorStream is not forwarded".to_owned();
             RpcStatus::with_message(RpcStatusCode::UNIMPLEMENTED, reason)
         });
-        if let Some(status) = forwarded
-            .or(self.stopping())
-            .or(self.wrong_cluster(request.context()))
-        {
+        if let Some(status) = not_forwarded.or_else(|| self.refusal(&request)) {
             metrics::failed(RPC);
             return ctx.spawn(sink.fail(status).map(drop));
         }
+
+        // The job sends all but its last response through the channel, and so waits for the client.
         let (sender, mut parts) = mpsc::channel(1);
         let last = self.start(
             &call,
@@ -328,18 +287,24 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
                 pushdown::run(storage, request, Some(sender), tracker)
             },
         );
+
         ctx.spawn(async move {
             let sent = async {
                 while let Some(part) = parts.next().await {
                     sink.send((part, WriteFlags::default())).await?;
                 }
+
+                // `finish` adds the execution details, so the size must be taken before it.
                 let mut last = last.await;
-                let (is_empty, elapsed) = (message::size(&last) == 0, call.finish(&mut last));
+                let is_empty = message::size(&last) == 0;
+                let elapsed = call.finish(&mut last);
                 if !is_empty {
                     sink.send((last, WriteFlags::default())).await?;
                 }
+
                 sink.close().await.map(|()| elapsed)
             };
+
             match sent.await {
                 Ok(elapsed) => call.completed(elapsed),
                 Err(error) => call.failed(&error),
@@ -375,7 +340,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         stream: RequestStream<RaftMessage>,
         sink: ClientStreamingSink<Done>,
     ) {
-        self.stores.raft(ctx, stream, sink);
+        self.raft.raft(ctx, stream, sink);
     }
 
     fn batch_raft(
@@ -384,7 +349,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         stream: RequestStream<BatchRaftMessage>,
         sink: ClientStreamingSink<Done>,
     ) {
-        self.stores.batch_raft(ctx, stream, sink);
+        self.raft.batch_raft(ctx, stream, sink);
     }
 
     fn snapshot(
@@ -393,6 +358,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         stream: RequestStream<SnapshotChunk>,
         sink: ClientStreamingSink<Done>,
     ) {
-        self.stores.snapshot(ctx, stream, sink);
+        self.raft.snapshot(ctx, stream, sink);
     }
 }

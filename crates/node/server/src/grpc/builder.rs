@@ -1,7 +1,4 @@
-//! Configures the services and limits of the gRPC server.
-//!
-//! [`GrpcBuilderFactory`] is the extension point: a program that embeds a node can register its own
-//! services next to the store's.
+//! Registers the key-value service with gRPC, and sets the limits of a port.
 //!
 //! gRPC enforces size and memory limits by cancelling a stream or closing a connection, which also
 //! fails all other requests in flight on it. Those limits therefore default to their maximum, and
@@ -11,12 +8,10 @@
 use std::sync::Arc;
 
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
-use kvproto::healthpb::create_health;
 use kvproto::tikvpb::{Tikv, create_tikv};
 use node_config::ServerConfig;
-use online_config::ReadableSize;
-use security::Security;
-use service::HealthService;
+use raft_transport::ServiceIdentity;
+use security::{Recipient, Security};
 
 /// The largest message that gRPC can send.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -25,86 +20,59 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// grpcio's default of 1,024, Debian's gRPC spends 4 % of a get on a check that visits every slot.
 const CALL_SLOTS: usize = 64;
 
-/// Creates a gRPC service to register next to the store's services.
-pub type ServiceFactory = Box<dyn Fn() -> grpcio::Service + Send>;
-
-/// Creates gRPC server builders with all services registered.
-pub trait GrpcBuilderFactory {
-    /// Returns a builder on `env` that is not yet bound to an address.
+/// Creates the builders of a store's gRPC servers, one for each port.
+pub(super) trait GrpcBuilderFactory {
+    /// Returns a builder that serves `tikvpb.Tikv` on the threads of `env`, and has no address yet.
     fn create_builder(&self, env: Arc<Environment>) -> ServerBuilder;
 }
 
-/// Registers a store's services: key-value, health, and any added by the embedding program.
-pub struct BuilderFactory<S> {
-    kv_service: S,
-    health: HealthService,
-    more: Vec<ServiceFactory>,
-    config: ServerConfig,
-    memory_quota: u64,
-    security: Security,
-}
-
-impl<S: Tikv + Send + Clone + 'static> BuilderFactory<S> {
-    /// Creates a factory for `kv_service` with the limits of `config`, a buffer quota of
-    /// `memory_quota` bytes and no TLS.
-    pub fn new(
-        kv_service: S,
-        health: HealthService,
-        more: Vec<ServiceFactory>,
-        config: ServerConfig,
-        memory_quota: u64,
-    ) -> Self {
-        BuilderFactory {
-            kv_service,
-            health,
-            more,
-            config,
-            memory_quota,
-            security: Security::disabled(),
-        }
-    }
-
-    /// Makes the servers reject calls from clients that are not on the allow lists of `security`.
-    #[must_use]
-    pub fn with_security(mut self, security: Security) -> Self {
-        self.security = security;
-        self
-    }
+/// The factory for the key-value service `S`.
+pub(super) struct BuilderFactory<S> {
+    pub(super) kv_service: S,
+    pub(super) identity: ServiceIdentity,
+    pub(super) config: ServerConfig,
+    /// The quota for the buffers of a port, in bytes.
+    pub(super) memory_quota: u64,
+    pub(super) security: Security,
 }
 
 impl<S: Tikv + Send + Clone + 'static> GrpcBuilderFactory for BuilderFactory<S> {
     fn create_builder(&self, env: Arc<Environment>) -> ServerBuilder {
-        let config = &self.config;
-        let quota = ResourceQuota::new(Some("tikv-server"))
-            .resize_memory(usize::try_from(self.memory_quota).unwrap_or(usize::MAX));
-        let args = ChannelBuilder::new(env.clone())
-            .set_resource_quota(quota)
-            .max_concurrent_stream(i32::try_from(config.grpc_concurrent_stream).unwrap_or(i32::MAX))
-            .stream_initial_window_size(int(config.grpc_stream_initial_window_size))
-            .max_receive_message_len(int(config.max_grpc_recv_msg_len))
-            .max_send_message_len(i32::MAX)
-            .keepalive_time(config.grpc_keepalive_time.0)
-            .keepalive_timeout(config.grpc_keepalive_timeout.0)
-            // Ping idle connections too: otherwise a dead peer would hold its connection forever.
-            .keepalive_permit_without_calls(true)
-            .http2_max_pings_without_data(0)
-            // Clients ping idle connections every 10 s; that must not count as abuse.
-            .http2_max_ping_strikes(i32::MAX)
-            // A second server on the same address must fail, not take half of the connections.
-            .reuse_port(false)
-            .build_args();
-        let mut builder = ServerBuilder::new(env)
-            .channel_args(args)
+        let limits = limits(&self.config, self.memory_quota, env.clone());
+        let builder = ServerBuilder::new(env)
+            .channel_args(limits.build_args())
             .requests_slot_per_cq(CALL_SLOTS)
-            .register_service(create_tikv(self.kv_service.clone()))
-            .register_service(create_health(self.health.clone()));
-        for factory in &self.more {
-            builder = builder.register_service(factory());
-        }
-        self.security.guard(builder)
+            .register_service(create_tikv(self.kv_service.clone()));
+
+        // Two checks precede the handlers of every service on the port: the caller must be allowed,
+        // and must mean this store, not one that had its address before.
+        let builder = self.security.guard(builder);
+        Recipient::server(self.identity.cluster_id, self.identity.store_id).guard(builder)
     }
 }
 
-fn int(size: ReadableSize) -> i32 {
-    i32::try_from(size.0).unwrap_or(i32::MAX)
+/// Returns the limits and the keepalive of a port's connections.
+fn limits(config: &ServerConfig, memory_quota: u64, env: Arc<Environment>) -> ChannelBuilder {
+    let quota = ResourceQuota::new(Some("tikv-server"))
+        .resize_memory(usize::try_from(memory_quota).unwrap_or(usize::MAX));
+
+    ChannelBuilder::new(env)
+        .set_resource_quota(quota)
+        .max_concurrent_stream(saturating_i32(config.grpc_concurrent_stream))
+        .stream_initial_window_size(saturating_i32(config.grpc_stream_initial_window_size.0))
+        .max_receive_message_len(saturating_i32(config.max_grpc_recv_msg_len.0))
+        .max_send_message_len(saturating_i32(MESSAGE_BYTES_MAX))
+        .keepalive_time(config.grpc_keepalive_time.0)
+        .keepalive_timeout(config.grpc_keepalive_timeout.0)
+        // Ping idle connections too: otherwise a dead peer would hold its connection forever.
+        .keepalive_permit_without_calls(true)
+        .http2_max_pings_without_data(0)
+        // Clients ping idle connections every 10 s; that must not count as abuse.
+        .http2_max_ping_strikes(i32::MAX)
+        // A second server on the same address must fail, not take half of the connections.
+        .reuse_port(false)
+}
+
+fn saturating_i32(value: impl TryInto<i32>) -> i32 {
+    value.try_into().unwrap_or(i32::MAX)
 }

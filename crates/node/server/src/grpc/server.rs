@@ -1,153 +1,116 @@
-//! The gRPC server of a store.
+//! The gRPC server of a store: its ports, and the two steps in which it stops.
 //!
-//! It owns the gRPC server and the health service. It knows nothing of engines or PD, which are
-//! hidden behind `Storage`.
+//! It knows nothing of engines or PD, which are hidden behind `Storage`.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
 use grpcio::Environment;
 use kv::Engine;
+use kvproto::healthpb::create_health;
 use lock_manager::LockManager;
-use node_config::{Error, Result};
-use raft_transport::ServiceIdentity;
+use node_config::{Error, Result, ServerConfig};
 use runtime::{Runtime, Timer};
-use security::Recipient;
-use service::{HealthService, InFlight, Service, ServingStatus};
+use security::Security;
+use service::{HealthService, InFlight, Service, ServiceParts, ServingStatus};
 use storage::Storage;
 
-use super::builder::{BuilderFactory, GrpcBuilderFactory as _, MESSAGE_BYTES_MAX};
-use super::setup::{PeerPortSetup, ServerOptions, ServerSetup};
+use super::builder::{BuilderFactory, GrpcBuilderFactory};
 
 /// How long shutdown waits for completed responses to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long shutdown waits for cancelled calls to finish.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A gRPC server of a store.
-///
-/// # Examples
-///
-/// Serve a `Storage` over gRPC, without PD or a status server:
-///
-/// ```
-/// # let runtime = runtime::Runtime::system("example", 1)?;
-/// # let region = kv::LocalRegion::all_keys(2, 1, 3);
-/// # let on_fatal = std::sync::Arc::new(|reason: &str| panic!("the engine failed: {reason}"));
-/// # let disk = engine_mem::MemEngine::new();
-/// # let storage = storage::Storage::<_, _, api_version::ApiV1>::new(
-/// #     kv::LocalEngine::new(disk, region, &runtime, kv::Config::default(), on_fatal),
-/// #     lock_manager::NoDetector,
-/// #     concurrency_manager::ConcurrencyManager::new(txn_types::TimeStamp::zero()),
-/// #     &runtime,
-/// #     yatp::Builder::new("read").threads(1).build(&runtime)?,
-/// #     yatp::Builder::new("sched").threads(1).build(&runtime)?,
-/// #     &storage::Config::default(),
-/// # );
-/// use std::sync::Arc;
-///
-/// use security::Security;
-/// use server::config::Config;
-/// use server::{Server, ServerOptions};
-/// use service::{HealthService, ServiceIdentity, SlowLog};
-///
-/// let options = ServerOptions {
-///     config: Config::default().server,
-///     memory_quota: u64::MAX,
-///     addr: "127.0.0.1:0".parse()?,
-///     security: Security::disabled(),
-///     more: Vec::new(),
-///     slow_log: SlowLog::default(),
-/// };
-/// let identity = ServiceIdentity { cluster_id: 7, store_id: 1 };
-/// let health = HealthService::new();
-/// let env = Arc::new(grpcio::Environment::new(1));
-/// let mut server = Server::new(options, identity, storage, health.clone(), env, &runtime)?;
-///
-/// // The empty service name stands for the whole server.
-/// let status_before = health.get("");
-/// server.start();
-/// assert_ne!(health.get(""), status_before);
-///
-/// futures::executor::block_on(server.shutdown());
-/// # runtime.shutdown();
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-pub struct Server {
+/// The service name under which the health service reports on the server as a whole.
+const WHOLE_SERVER: &str = "";
+
+/// Creates a gRPC service to register beside the key-value service.
+pub type ServiceFactory = Box<dyn Fn() -> grpcio::Service + Send>;
+
+/// What a [`Server`] needs beside its storage.
+pub(crate) struct ServerOptions {
+    pub(crate) service: ServiceParts,
+    pub(crate) client_port: PortOptions,
+    /// A second port, for other stores.
+    ///
+    /// gRPC spreads the calls of a port over all its threads, so only a second port keeps Raft
+    /// messages and liveness heartbeats from queueing behind client requests. It serves the same
+    /// key-value service, because TiKV sends more than Raft messages to a store's peer address.
+    pub(crate) peer_port: Option<PortOptions>,
+    pub(crate) config: ServerConfig,
+    /// The quota for the buffers of each port, in bytes.
+    pub(crate) memory_quota: u64,
+    pub(crate) security: Security,
+    pub(crate) runtime: Runtime,
+}
+
+/// What differs between the ports of a [`Server`].
+pub(crate) struct PortOptions {
+    pub(crate) addr: SocketAddr,
+    /// The threads that serve the port.
+    pub(crate) env: Arc<Environment>,
+    /// The services beside those for keys and for health.
+    pub(crate) services: Vec<ServiceFactory>,
+}
+
+/// The gRPC server of a store.
+pub(crate) struct Server {
     client_port: Port,
     peer_port: Option<Port>,
     /// The requests of both ports.
     in_flight: InFlight,
-    runtime: Runtime,
-    drain_max: Duration,
-    is_drained: bool,
+    drain_timeout: Duration,
+    timer: Timer,
 }
 
 impl Server {
-    /// Registers the store's services for `storage` and binds the address. No request is served
-    /// before [`Server::start`]. `setup` may be plain [`ServerOptions`].
-    pub fn new<L: LockManager, F: KvFormat>(
-        setup: impl Into<ServerSetup>,
-        identity: ServiceIdentity,
+    /// Builds the key-value service of `storage`, and binds the ports. No request is served before
+    /// [`Server::start`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Grpc`] if an address is in use. No port stays bound then.
+    pub(crate) fn new<L: LockManager, F: KvFormat>(
         storage: Storage<impl Engine, L, F>,
-        health: HealthService,
-        env: Arc<Environment>,
-        runtime: &Runtime,
-    ) -> Result<Server> {
-        let setup = setup.into();
-
-        let mut service = Service::new(storage, identity, runtime.clock.clone());
-        if let Some(cluster) = setup.cluster {
-            service = cluster.attach_to(service, runtime)?;
-        }
-
-        let mut server =
-            Server::with_service(setup.options, service.clone(), health, env, runtime)?;
-
-        if let Some(PeerPortSetup { options, threads }) = setup.peer_port {
-            let service = service.with_grpc_yield(threads.grpc_yield());
-
-            match Port::bind(
-                options,
-                service,
-                HealthService::new(),
-                threads.env(),
-                runtime,
-            ) {
-                Ok(port) => server.peer_port = Some(port),
-                Err(error) => {
-                    discard(server.client_port.grpc, runtime);
-                    return Err(error);
-                }
-            }
-        }
-        Ok(server)
-    }
-
-    /// Like [`Server::new`], but takes a prepared service, which may also accept Raft traffic.
-    pub fn with_service<L: LockManager, F: KvFormat>(
         options: ServerOptions,
-        service: Service<impl Engine, L, F>,
-        health: HealthService,
-        env: Arc<Environment>,
-        runtime: &Runtime,
     ) -> Result<Server> {
-        let drain_max = options.config.graceful_shutdown_timeout.0;
-        let in_flight = service.in_flight();
+        let identity = options.service.identity;
+        let kv_service = Service::new(storage, options.service);
+        let in_flight = kv_service.in_flight();
+
+        let drain_timeout = options.config.graceful_shutdown_timeout.0;
+        let factory = BuilderFactory {
+            kv_service,
+            identity,
+            config: options.config,
+            memory_quota: options.memory_quota,
+            security: options.security.clone(),
+        };
+
+        let bind = |port| Port::bind(&factory, port, &options.security, &options.runtime);
+        let client_port = bind(options.client_port)?;
+        let peer_port = match options.peer_port.map(bind).transpose() {
+            Ok(peer_port) => peer_port,
+            Err(error) => {
+                discard(client_port.grpc, &options.runtime);
+                return Err(error);
+            }
+        };
 
         Ok(Server {
-            client_port: Port::bind(options, service, health, env, runtime)?,
-            peer_port: None,
+            client_port,
+            peer_port,
             in_flight,
-            runtime: runtime.clone(),
-            drain_max,
-            is_drained: false,
+            drain_timeout,
+            timer: options.runtime.timer.clone(),
         })
     }
 
     /// Starts serving requests.
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         self.client_port.start();
 
         if let Some(port) = &mut self.peer_port {
@@ -155,31 +118,31 @@ impl Server {
         }
     }
 
-    /// Rejects new client requests and waits up to `graceful_shutdown_timeout` for those in flight.
-    /// Raft traffic continues, because a write in flight may need it.
-    pub async fn drain(&mut self) {
-        self.is_drained = true;
+    /// Rejects new client requests, and waits up to `server.graceful-shutdown-timeout` for those in
+    /// flight. Raft traffic continues, because a write in flight may need it.
+    pub(crate) async fn drain(&mut self) {
         self.client_port.health.shutdown();
         self.in_flight.close();
 
         let idle = self.in_flight.wait_idle();
-        let limit = self.drain_max;
-        if self.runtime.timer.timeout(limit, idle).await.is_err() {
+        let timeout = self.drain_timeout;
+        if self.timer.timeout(timeout, idle).await.is_err() {
             let requests = self.in_flight.count();
-            tracing::warn!(requests, timeout = ?limit, "timed out draining, aborting requests in flight");
+            tracing::warn!(
+                requests,
+                ?timeout,
+                "timed out draining, aborting requests in flight"
+            );
         }
     }
 
-    /// Stops listening and ends every call. Runs [`Server::drain`] first if it has not run yet.
-    pub async fn shutdown(mut self) {
-        if !self.is_drained {
-            self.drain().await;
-        }
-        self.client_port.close(&self.runtime.timer).await;
+    /// Stops listening, and ends every call that [`Server::drain`] has left.
+    pub(crate) async fn shutdown(self) {
+        self.client_port.close(&self.timer).await;
 
         if let Some(port) = self.peer_port {
             port.health.shutdown();
-            port.close(&self.runtime.timer).await;
+            port.close(&self.timer).await;
         }
     }
 }
@@ -187,51 +150,44 @@ impl Server {
 /// One address, with its services.
 struct Port {
     grpc: grpcio::Server,
+    /// Each port has its own, because the peer port still serves during the drain.
     health: HealthService,
 }
 
 impl Port {
-    fn bind<L: LockManager, F: KvFormat>(
-        options: ServerOptions,
-        service: Service<impl Engine, L, F>,
-        health: HealthService,
-        env: Arc<Environment>,
+    fn bind(
+        factory: &dyn GrpcBuilderFactory,
+        options: PortOptions,
+        security: &Security,
         runtime: &Runtime,
     ) -> Result<Port> {
-        let ServerOptions {
-            config,
-            memory_quota,
-            addr,
-            security,
-            more,
-            slow_log,
-        } = options;
+        let health = HealthService::new();
 
-        let identity = service.identity();
-        let service = service
-            .with_slow_log(slow_log)
-            .with_message_bytes_max(MESSAGE_BYTES_MAX);
+        let mut builder = factory
+            .create_builder(options.env)
+            .register_service(create_health(health.clone()));
+        for create_service in &options.services {
+            builder = builder.register_service(create_service());
+        }
 
-        let credentials = security.server_credentials();
-        let factory = BuilderFactory::new(service, health.clone(), more, config, memory_quota)
-            .with_security(security);
-        let mut grpc = Recipient::server(identity.cluster_id, identity.store_id)
-            .guard(factory.create_builder(env))
+        let mut grpc = builder
             .build()
             .map_err(|error| Error::Grpc(error.to_string()))?;
 
         // Two servers that start concurrently can both have found the address free.
-        if let Err(error) = grpc.add_listening_port(addr.to_string(), credentials) {
+        let addr = options.addr.to_string();
+        if let Err(error) = grpc.add_listening_port(&addr, security.server_credentials()) {
             discard(grpc, runtime);
             let reason = format!("cannot listen on {addr}, which may be in use: {error}");
             return Err(Error::Grpc(reason));
         }
+
         Ok(Port { grpc, health })
     }
 
     fn start(&mut self) {
         self.grpc.start();
-        self.health.set("", ServingStatus::Serving);
+        self.health.set(WHOLE_SERVER, ServingStatus::Serving);
     }
 
     async fn close(mut self, timer: &Timer) {

@@ -73,18 +73,22 @@ impl GrpcThreads {
     pub(crate) fn env(&self) -> Arc<Environment> {
         self.env.clone()
     }
+}
 
-    /// Returns the means for a task on one of these threads to let the thread's queued events go
-    /// first. It does not keep the threads alive.
-    pub(crate) fn grpc_yield(&self) -> GrpcYield {
-        let idle_channels = Arc::downgrade(&self.idle_channels);
+/// Returns the means for a task on one of `threads` to let the queued events of its thread go
+/// first. It does not keep the threads alive.
+pub(crate) fn grpc_yield<'a>(threads: impl IntoIterator<Item = &'a GrpcThreads>) -> GrpcYield {
+    let idle_channels: Vec<_> = threads
+        .into_iter()
+        .map(|threads| Arc::downgrade(&threads.idle_channels))
+        .collect();
 
-        Arc::new(move || {
-            let channels = idle_channels.upgrade();
-            let yielding = channels.and_then(|channels| channels.yield_now());
-            yielding.unwrap_or_else(|| ready(()).boxed())
-        })
-    }
+    Arc::new(move || {
+        let yielding = idle_channels
+            .iter()
+            .find_map(|channels| channels.upgrade()?.yield_now());
+        yielding.unwrap_or_else(|| ready(()).boxed())
+    })
 }
 
 /// For each gRPC thread, a channel that is bound to its completion queue and never connects.
@@ -149,7 +153,7 @@ mod tests {
         let (threads, _) = GrpcThreads::new("grpc", 3);
 
         for (thread_id, channel) in &threads.idle_channels.0 {
-            let grpc_yield = threads.grpc_yield();
+            let grpc_yield = grpc_yield([&threads]);
 
             let (ran_on, before, after) = run_on(channel, async move {
                 let mut earlier = grpc_yield();
@@ -168,6 +172,6 @@ mod tests {
     fn yield_on_another_thread_ends_at_once() {
         let (threads, _) = GrpcThreads::new("grpc", 1);
 
-        assert_eq!(threads.grpc_yield()().now_or_never(), Some(()));
+        assert_eq!(grpc_yield([&threads])().now_or_never(), Some(()));
     }
 }

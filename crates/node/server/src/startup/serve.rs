@@ -1,6 +1,6 @@
 //! The stage that builds the transaction layer on the regions, and serves it over gRPC.
 
-use std::net::SocketAddr;
+use std::iter::chain;
 use std::sync::Arc;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
@@ -9,12 +9,12 @@ use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use lock_manager::Detector;
-use node_config::{Result, sys};
+use node_config::{Error, Result, sys};
 use pd_client::PdClient as _;
-use raft_transport::{LinkListener, ServiceIdentity, gated_liveness_service};
+use raft_transport::{LinkListener, RaftService, ServiceIdentity, gated_liveness_service};
 use raftkv::RaftEngine;
 use security::Gate;
-use service::{HealthService, SlowLog};
+use service::{ServiceParts, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
 use store_tasks::{
     ControlHandler, NodeContext, ShutdownPhase, StoreContext, control_handler,
@@ -23,10 +23,12 @@ use store_tasks::{
 use yatp::Pool;
 
 use super::Startup;
-use super::ports::GrpcPorts;
+use super::ports::{GrpcPorts, PeerPort};
 use super::regions::RunningRegions;
 use crate::features::{self, FeatureContext, Services, access_control, pessimistic};
-use crate::grpc::{ClusterLinks, ClusterStores, PeerPortSetup, Server, ServerOptions, ServerSetup};
+use crate::grpc::{
+    ClusterStores, GrpcThreads, MESSAGE_BYTES_MAX, PortOptions, Server, ServerOptions, grpc_yield,
+};
 
 /// Serves `regions` at `ports`, with `services` beside the store's own.
 pub(super) fn serve<'a>(
@@ -61,6 +63,7 @@ fn serve_format<'a, F: KvFormat>(
     let store = regions.store;
     let node = store.node;
 
+    // 1. The features beside the key-value service, and GC.
     let causal_ts = causal_ts(&store);
     let background_limits = startup
         .state
@@ -76,6 +79,7 @@ fn serve_format<'a, F: KvFormat>(
     features::start_all(&context, &mut services)?;
     start_gc::<RocksEngine, F>(&store)?;
 
+    // 2. The transaction layer, and the tasks that need it.
     let detector = pessimistic::detector(&store, startup.threads.env());
     let storage = open_storage::<F>(&store, detector.clone(), causal_ts)?
         .with_background_limits(background_limits.clone());
@@ -85,26 +89,29 @@ fn serve_format<'a, F: KvFormat>(
     start_resolved_ts(&store, &storage);
     start_region_watch(&store, &storage, &detector, regions.events);
 
-    let port_options = PortOptions {
-        store: &store,
-        detector,
-        control: control_handler(&store, &storage),
-        links,
-        slow_log,
+    // 3. The gRPC server.
+    let control = control_handler(&store, &storage);
+    let port = |addr, threads: &GrpcThreads, mut services: Services| {
+        add_peer_services(&store, &detector, &control, &links, &mut services);
+        PortOptions {
+            addr,
+            env: threads.env(),
+            services: services.0,
+        }
     };
-    let setup = server_setup(startup, &port_options, ports, services);
+    let peer_port =
+        |peer: &PeerPort| port(peer.reserved.addr(), &peer.threads, Services::default());
 
-    let identity = service_identity(&store);
-    let env = startup.threads.env();
-    let server = Server::new(
-        setup,
-        identity,
-        storage,
-        HealthService::new(),
-        env,
-        &node.runtime,
-    )?;
-    run_until_shutdown(node, server);
+    let options = ServerOptions {
+        service: service_parts(startup, &store, ports, slow_log)?,
+        client_port: port(ports.client.addr(), &startup.threads, services),
+        peer_port: ports.peer.as_ref().map(peer_port),
+        config: store.config.server.clone(),
+        memory_quota: store.config.memory_plan().grpc,
+        security: node.security.clone(),
+        runtime: node.runtime.clone(),
+    };
+    run_until_shutdown(node, Server::new(storage, options)?);
 
     Ok(store)
 }
@@ -199,61 +206,16 @@ pub(super) fn service_identity(store: &StoreContext<'_, RocksEngine>) -> Service
     }
 }
 
-/// What the client port and the peer port have in common.
-struct PortOptions<'a> {
-    store: &'a StoreContext<'a, RocksEngine>,
-    detector: Detector,
-    control: ControlHandler,
-    links: Arc<LinkListener>,
-    slow_log: SlowLog,
-}
-
-impl PortOptions<'_> {
-    /// Returns the options of a port with `services`, and with those that PD and other stores call.
-    fn at(&self, addr: SocketAddr, mut services: Services) -> ServerOptions {
-        let store = self.store;
-        let identity = service_identity(store);
-
-        pessimistic::add_service(&self.detector, &mut services);
-
-        let control = self.control.clone();
-        services.add(move || {
-            let control = control.clone();
-            let ids = (identity.cluster_id, identity.store_id);
-            cluster_control::service(ids, move |request| control(request))
-        });
-
-        if let Some(liveness) = store.regions.liveness().cloned() {
-            let clock = store.node.runtime.clock.clone();
-            let gate = Gate::of(&store.node.security);
-            services.add(move || {
-                gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
-            });
-        }
-
-        let links = self.links.clone();
-        services.add(move || links.offer_service());
-
-        ServerOptions {
-            config: store.config.server.clone(),
-            memory_quota: store.config.memory_plan().grpc,
-            addr,
-            security: store.node.security.clone(),
-            more: services.0,
-            slow_log: self.slow_log.clone(),
-        }
-    }
-}
-
-fn server_setup(
+/// Returns what the key-value service needs beside the storage.
+fn service_parts(
     startup: &Startup<'_>,
-    port_options: &PortOptions<'_>,
+    store: &StoreContext<'_, RocksEngine>,
     ports: &GrpcPorts,
-    client_services: Services,
-) -> ServerSetup {
-    let store = port_options.store;
+    slow_log: SlowLog,
+) -> Result<ServiceParts> {
     let node = store.node;
 
+    let access = access_control::for_service(&node.security, store.config, store.pd.clone());
     let other_stores = ClusterStores {
         own_address: ports.advertised(store.config),
         pd: store.dyn_pd(),
@@ -262,27 +224,79 @@ fn server_setup(
         config: store.config.server.clone(),
         runtime: node.runtime.clone(),
     };
-    let cluster = ClusterLinks {
-        forward_targets: other_stores.into_targets(),
-        access_control: access_control::for_service(&node.security, store.config, store.pd.clone()),
-        grpc_yield: startup.threads.grpc_yield(),
-        raft_inbox: Arc::new(store.regions.inbox()),
-        snapshot_inbox: Arc::new(store.regions.inbox()),
-        data_files: startup.data_files(),
-        snapshot_dir: node.data_dir.snapshots(),
-        controller: node.controller.clone(),
-    };
+    let peer_threads = ports.peer.as_ref().map(|peer| &peer.threads);
 
-    let peer_port = ports.peer.as_ref().map(|port| PeerPortSetup {
-        options: port_options.at(port.reserved.addr(), Services::default()),
-        threads: port.threads.clone(),
+    Ok(ServiceParts {
+        identity: service_identity(store),
+        clock: node.runtime.clock.clone(),
+        raft: raft_service(startup, store)?,
+        access: Some(access),
+        forward_targets: Some(other_stores.into_targets()),
+        grpc_yield: Some(grpc_yield(chain([&startup.threads], peer_threads))),
+        slow_log,
+        message_bytes_max: MESSAGE_BYTES_MAX,
+    })
+}
+
+/// Returns the service that receives Raft messages and snapshots from other stores. Its limit on
+/// concurrent snapshots follows online changes.
+fn raft_service(
+    startup: &Startup<'_>,
+    store: &StoreContext<'_, RocksEngine>,
+) -> Result<RaftService> {
+    let node = store.node;
+    let inbox = Arc::new(store.regions.inbox());
+    let snapshot_dir = node.data_dir.snapshots();
+
+    let mut service = RaftService::new(service_identity(store)).with_raft_inbox(inbox.clone());
+    raft_transport::set_gate(&mut service, Gate::of(&node.security));
+    raft_transport::set_data_files(&mut service, startup.data_files());
+    let service = service
+        .with_snapshot_inbox(inbox, snapshot_dir.clone(), &node.runtime)
+        .map_err(|error| Error::DataDir {
+            path: snapshot_dir,
+            reason: format!("cannot be emptied: {error}"),
+        })?;
+
+    service.set_snapshot_limit(node.controller.config().server.concurrent_recv_snap_limit);
+    let changed = service.clone();
+    let keys = &["server.concurrent-recv-snap-limit"];
+    node.controller.subscribe(keys, move |config| {
+        changed.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
     });
 
-    ServerSetup {
-        options: port_options.at(ports.client.addr(), client_services),
-        cluster: Some(cluster),
-        peer_port,
+    Ok(service)
+}
+
+/// Adds the services that PD and other stores call. Both ports have them.
+fn add_peer_services(
+    store: &StoreContext<'_, RocksEngine>,
+    detector: &Detector,
+    control: &ControlHandler,
+    links: &Arc<LinkListener>,
+    services: &mut Services,
+) {
+    let identity = service_identity(store);
+
+    pessimistic::add_service(detector, services);
+
+    let control = control.clone();
+    services.add(move || {
+        let control = control.clone();
+        let ids = (identity.cluster_id, identity.store_id);
+        cluster_control::service(ids, move |request| control(request))
+    });
+
+    if let Some(liveness) = store.regions.liveness().cloned() {
+        let clock = store.node.runtime.clock.clone();
+        let gate = Gate::of(&store.node.security);
+        services.add(move || {
+            gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
+        });
     }
+
+    let links = links.clone();
+    services.add(move || links.offer_service());
 }
 
 /// Starts `server`. It drains early in a shutdown, but carries Raft messages until the regions have

@@ -15,12 +15,13 @@ use kvproto::tikvpb::BatchCommandsRequest_Request;
 use lock_manager::NoDetector;
 use parking_lot::Mutex;
 use protobuf::Message as _;
+use raft_transport::{RaftService, ServiceIdentity};
 use runtime::Stepper;
 use storage::{RunConsumer as _, Storage};
 use txn_types::TimeStamp;
 
 use super::*;
-use raft_transport::ServiceIdentity;
+use crate::{ServiceParts, SlowLog};
 
 mod bursts;
 mod costs;
@@ -29,6 +30,7 @@ mod long_messages;
 
 const READ_THREADS: usize = 2;
 const STORE: u64 = 4;
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 type TestService = Service<LocalEngine<MemEngine>, NoDetector, ApiV1>;
 
@@ -128,14 +130,14 @@ struct World {
 
 impl World {
     fn new() -> World {
-        Self::with_message_bytes_max(64 << 20)
+        Self::with_message_bytes_max(MESSAGE_BYTES_MAX)
     }
 
     fn with_message_bytes_max(bytes: usize) -> World {
-        Self::with_service(|service| service.with_message_bytes_max(bytes))
+        Self::start(bytes, None)
     }
 
-    fn with_service(configure: impl FnOnce(TestService) -> TestService) -> World {
+    fn start(message_bytes_max: usize, grpc_yield: Option<GrpcYield>) -> World {
         let stepper = Stepper::new(1);
         let runtime = stepper.runtime();
         let engine = MemEngine::new();
@@ -166,7 +168,17 @@ impl World {
             cluster_id: 7,
             store_id: STORE,
         };
-        let service = configure(Service::new(storage, identity, runtime.clock.clone()));
+        let parts = ServiceParts {
+            identity,
+            clock: runtime.clock.clone(),
+            raft: RaftService::new(identity),
+            access: None,
+            forward_targets: None,
+            grpc_yield,
+            slow_log: SlowLog::default(),
+            message_bytes_max,
+        };
+        let service = Service::new(storage, parts);
         let mut session = Session::new(service.clone(), "test".to_owned(), None);
         let replies = session.replies.clone();
         let (requests, mut taken) = mpsc::unbounded();

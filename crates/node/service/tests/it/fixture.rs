@@ -17,9 +17,9 @@ use kv::{Engine as _, LocalEngine, LocalRegion};
 use kvproto::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
 use kvproto::tikvpb::{TikvClient, create_tikv};
 use lock_manager::NoDetector;
-use raft_transport::{RaftInbox, ServiceIdentity, SnapshotInbox};
+use raft_transport::{RaftInbox, RaftService, ServiceIdentity, SnapshotInbox};
 use runtime::Runtime;
-use service::{HealthService, InFlight, Service};
+use service::{HealthService, InFlight, Service, ServiceParts, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
@@ -40,9 +40,6 @@ pub(crate) struct Fixture {
     runtime: Runtime,
     pools: [yatp::Pool; 2],
 }
-
-/// The service under test.
-type Served<F> = Service<LocalEngine<MemEngine>, NoDetector, F>;
 
 /// A timestamp oracle that counts.
 fn oracle() -> TsoSource {
@@ -81,7 +78,9 @@ impl Fixture {
         })
     }
 
-    fn start<F: KvFormat>(with: impl FnOnce(Served<F>, &Runtime) -> Served<F>) -> Fixture {
+    fn start<F: KvFormat>(
+        add_inboxes: impl FnOnce(RaftService, &Runtime) -> RaftService,
+    ) -> Fixture {
         let runtime = Runtime::system("service-test", 1).unwrap();
         let region = region();
         let engine = LocalEngine::new(
@@ -107,8 +106,17 @@ impl Fixture {
             cluster_id: CLUSTER,
             store_id: STORE,
         };
-        let service = Service::new(storage, identity, runtime.clock.clone());
-        let service = with(service, &runtime);
+        let parts = ServiceParts {
+            identity,
+            clock: runtime.clock.clone(),
+            raft: add_inboxes(RaftService::new(identity), &runtime),
+            access: None,
+            forward_targets: None,
+            grpc_yield: None,
+            slow_log: SlowLog::default(),
+            message_bytes_max: 64 << 20,
+        };
+        let service = Service::new(storage, parts);
         let in_flight = service.in_flight();
         let health = HealthService::new();
         let env = Arc::new(Environment::new(1));

@@ -22,7 +22,7 @@ impl YieldingWorld {
             receiver.map(drop).boxed()
         });
 
-        let world = World::with_service(|service| service.with_grpc_yield(grpc_yield));
+        let world = World::start(MESSAGE_BYTES_MAX, Some(grpc_yield));
         world.put(b"small", b"v");
         world.put(b"large", &vec![b'v'; HELD_BYTES_MAX]);
 
