@@ -62,6 +62,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          # The upgrade tests build the last release from the history.
+          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
         with:

@@ -26,6 +26,13 @@ impl Repo {
         Ok(Repo { root })
     }
 
+    /// Returns the tree of another commit, which is unpacked at `root`.
+    pub(crate) fn at(root: &Path) -> Repo {
+        Repo {
+            root: root.to_owned(),
+        }
+    }
+
     /// The root of the tree.
     pub(crate) fn root(&self) -> &Path {
         &self.root

@@ -46,7 +46,7 @@ runs:
     - uses: actions/cache@v4
       with:
         path: ~/.cache/tikv-server
-        key: native-${{ inputs.cache }}-${{ hashFiles('Cargo.lock', 'xtask/src/setup/rocksdb.rs', 'xtask/src/lint.rs') }}
+        key: native-${{ inputs.cache }}-${{ hashFiles('Cargo.lock', 'xtask/src/setup/rocksdb.rs', 'xtask/src/lint.rs', 'xtask/src/test/release.rs') }}
 
     - uses: Swatinem/rust-cache@v2
       with:

@@ -15,7 +15,7 @@ use crate::setup::{self, Machine};
 use crate::test::Selection;
 
 /// The variables of programs that neither Debian nor conda-forge offers.
-const NEVER_INSTALLED: [&str; 11] = [
+const NEVER_INSTALLED: [&str; 10] = [
     "BR",
     "GO_TPC",
     "GO_YCSB",
@@ -24,7 +24,6 @@ const NEVER_INSTALLED: [&str; 11] = [
     "TICDC",
     "TIDB_SERVER",
     "TIKV_PD_SERVER",
-    "TIKV_RELEASED_SERVER",
     "TIKV_TEST_PD_CTL",
     "TIUP",
 ];

@@ -27,7 +27,7 @@ use crate::process;
 use crate::repo::Repo;
 pub(crate) use build::Build;
 pub(crate) use install::{can_install, install_packages, system};
-pub(crate) use native::{Machine, host};
+pub(crate) use native::{Machine, NATIVE_FILE, cache_directory, host};
 pub(crate) use plan::Needs;
 use plan::{Grpc, Missing};
 use probe::Found;
@@ -124,7 +124,7 @@ fn build_rocksdb(repo: &Repo, profile: Profile) -> anyhow::Result<Option<PathBuf
     let Some(recipe) = rocksdb::Recipe::of(&metadata)? else {
         return Ok(None);
     };
-    let directory = recipe.directory(&native::cache_directory(repo));
+    let directory = recipe.directory(&cache_directory(repo));
     recipe.build(&directory, profile)?;
     Ok(Some(directory))
 }

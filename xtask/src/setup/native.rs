@@ -97,7 +97,7 @@ impl Machine {
 
 /// Returns the directory for what is compiled once per machine: the user's cache, or the target
 /// directory if there is no writable one.
-pub(super) fn cache_directory(repo: &Repo) -> PathBuf {
+pub(crate) fn cache_directory(repo: &Repo) -> PathBuf {
     let absolute = |name| {
         env::var_os(name)
             .map(PathBuf::from)
@@ -125,10 +125,10 @@ const JEMALLOC: [(&str, &str); 2] = [
     ),
 ];
 
-const FILE: &str = ".cargo/native.toml";
+pub(crate) const NATIVE_FILE: &str = ".cargo/native.toml";
 
 fn read(repo: &Repo) -> Environment {
-    let text = fs::read_to_string(repo.root().join(FILE));
+    let text = fs::read_to_string(repo.root().join(NATIVE_FILE));
 
     parse(&text.unwrap_or_default())
 }
@@ -145,7 +145,7 @@ pub(super) fn write(
     found: &Found,
     rocksdb: Option<&Path>,
 ) -> anyhow::Result<Machine> {
-    let path = repo.root().join(FILE);
+    let path = repo.root().join(NATIVE_FILE);
     let before = read(repo);
 
     let mut wanted = decide(grpc, found.ccache, &host()?);

@@ -4,6 +4,7 @@
 mod build;
 mod outcome;
 mod plan;
+mod release;
 mod runner;
 mod schedule;
 mod scratch;
@@ -96,6 +97,12 @@ fn run(
     }
 
     let plan = Plan::new(&workspace, &programs, &tiers, selection, &scope)?;
+    if plan.needs_last_release
+        && let Some(server) = release::prepare(repo)?
+    {
+        variables.push((release::SERVER_VARIABLE, server.into()));
+    }
+
     let runner = Runner {
         machine: &machine,
         variables,

@@ -50,6 +50,8 @@ pub(super) struct Plan<'a> {
     pub(super) left_for_full: usize,
     /// The selected crates whose doctests only `--full` runs.
     pub(super) doctests_left_for_full: Vec<&'a str>,
+    /// Whether one of the jobs upgrades a cluster from the last release.
+    pub(super) needs_last_release: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -123,7 +125,11 @@ impl<'a> Plan<'a> {
 
             if !selection.full && !tiers.is_in_gate(&name, &test) {
                 self.left_for_full += 1;
-            } else if let Some(weight) = tiers.weight(&name, &test) {
+                continue;
+            }
+
+            self.needs_last_release |= tiers.is_upgrade(&name, &test);
+            if let Some(weight) = tiers.weight(&name, &test) {
                 self.add(Work::Tests(program, vec![test]), weight);
             } else if test.contains(FAIL_POINT_TESTS) {
                 self.add(Work::Tests(program, vec![test]), CORE);
@@ -227,7 +233,7 @@ mod tests {
     const TESTS: [&str; 5] = ["cluster::grows", "crash", "failpoints::sync", "get", "put"];
     const RULES: &str = r#"
         ["integration_tests it"]
-        full = ["crash"]
+        upgrades = ["crash"]
         weights = { "cluster::" = 40 }
     "#;
 
@@ -304,6 +310,29 @@ mod tests {
 
         assert_eq!(filtered("ut"), (vec!["100 put".to_owned()], 0));
         assert_eq!(filtered("crash"), (Vec::new(), 1));
+    }
+
+    #[test]
+    fn only_a_selected_upgrade_needs_the_last_release() {
+        let program = program();
+        let tiers = Tiers::parse(RULES).unwrap();
+
+        for (full, filter, is_needed) in [
+            (true, None, true),
+            (true, Some("get"), false),
+            (false, None, false),
+        ] {
+            let selection = Selection {
+                full,
+                filter: filter.map(str::to_owned),
+                ..Selection::default()
+            };
+            let tests = TESTS.map(str::to_owned).into();
+
+            let mut plan = Plan::default();
+            plan.add_tests(&program, tests, &tiers, &selection, &Scope::default());
+            assert_eq!(plan.needs_last_release, is_needed, "{full} {filter:?}");
+        }
     }
 
     #[test]

@@ -19,6 +19,8 @@ struct Rules {
     full: Vec<String>,
     /// Exceptions from `full`.
     gate: Vec<String>,
+    /// The tests that start the last release. Only `--full` runs them.
+    upgrades: Vec<String>,
     weights: BTreeMap<String, usize>,
 }
 
@@ -39,10 +41,18 @@ impl Tiers {
     }
 
     pub(super) fn is_in_gate(&self, program: &str, test: &str) -> bool {
-        let rules = self.programs.get(program);
-        let is_in = |prefixes: &[String]| prefixes.iter().any(|prefix| test.starts_with(prefix));
+        let Some(rules) = self.programs.get(program) else {
+            return true;
+        };
 
-        rules.is_none_or(|rules| is_in(&rules.gate) || !is_in(&rules.full))
+        let is_left_out = has_prefix(test, &rules.full) || has_prefix(test, &rules.upgrades);
+        !is_left_out || has_prefix(test, &rules.gate)
+    }
+
+    pub(super) fn is_upgrade(&self, program: &str, test: &str) -> bool {
+        let rules = self.programs.get(program);
+
+        rules.is_some_and(|rules| has_prefix(test, &rules.upgrades))
     }
 
     /// Returns the weight of the longest matching prefix, if there is one.
@@ -61,7 +71,7 @@ impl Tiers {
             return Ok(());
         };
 
-        let of_tiers = rules.full.iter().chain(&rules.gate);
+        let of_tiers = rules.full.iter().chain(&rules.gate).chain(&rules.upgrades);
         for prefix in of_tiers.chain(rules.weights.keys()) {
             if !tests.iter().any(|test| test.starts_with(prefix)) {
                 bail!("{FILE}: no test of `{program}` begins with `{prefix}`");
@@ -69,6 +79,10 @@ impl Tiers {
         }
         Ok(())
     }
+}
+
+fn has_prefix(test: &str, prefixes: &[String]) -> bool {
+    prefixes.iter().any(|prefix| test.starts_with(prefix))
 }
 
 impl Rules {
@@ -79,8 +93,9 @@ impl Rules {
             match key.as_str() {
                 "full" => rules.full = value.try_into()?,
                 "gate" => rules.gate = value.try_into()?,
+                "upgrades" => rules.upgrades = value.try_into()?,
                 "weights" => rules.weights = value.try_into()?,
-                _ => bail!("unknown key `{key}`: expected `full`, `gate` or `weights`"),
+                _ => bail!("unknown key `{key}`: expected `full`, `gate`, `upgrades` or `weights`"),
             }
         }
         Ok(rules)

@@ -141,10 +141,7 @@ fn spawn(
     let mut command = Command::new(program);
     page_cache.track(command.args(arguments))?;
 
-    // The last release lacks the flag.
-    if let Some(api) = api
-        && program == binaries::tikv_server()?
-    {
+    if let Some(api) = api {
         command.arg(format!("--api-addr={api}"));
     }
     Process::spawn_command("a server", command, &home.join("log"))
@@ -385,7 +382,7 @@ impl Cluster {
         };
         let is_ready = match report["conditions"].as_object() {
             Some(conditions) if !conditions.is_empty() => conditions.keys().all(is_expected),
-            // The PD of an earlier release names no conditions, and neither does a lost one.
+            // A lost PD names no conditions.
             _ => is_healthy && others.count() == 0,
         };
         if is_ready && report["servers"] == servers {

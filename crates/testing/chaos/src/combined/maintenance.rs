@@ -49,7 +49,6 @@ impl Run<'_> {
 
         // Until the last store has registered again, PD and its clients see its old version.
         self.until_healthy().await?;
-        self.world.release.set_running(false);
 
         self.world
             .note_activity_everywhere(Operation::Upgrade, began);

@@ -25,7 +25,6 @@ mod pd;
 mod pd_move;
 mod probe;
 mod profile;
-mod release;
 mod report;
 mod rpc;
 mod runbooks;
@@ -291,9 +290,7 @@ impl<'a> Run<'a> {
             test_tools::skip::skip(test_tools::skip::Missing::Mount);
         }
 
-        if released_server.is_none() {
-            cluster.check_no_link_fallback().await?;
-        }
+        cluster.check_no_link_fallback().await?;
 
         let layout = Layout::new(profile.api, &mut rng);
         if profile.has_roles {
@@ -321,7 +318,6 @@ impl<'a> Run<'a> {
             true => POWER_LOSS_PAUSE_MS,
             false => FAULT_PAUSE_MS,
         };
-        run.world.release.set_running(released_server.is_some());
 
         let world = Arc::clone(&run.world);
         run.within_timeout("the first GC barrier", compaction::hold_gc(&world))
@@ -388,7 +384,7 @@ impl<'a> Run<'a> {
         began: Instant,
         length: Duration,
     ) -> anyhow::Result<()> {
-        // No fault precedes the upgrade, because a released server has known defects under faults.
+        // No fault precedes the upgrade, because a defect of the last release could not be fixed.
         let mut recovery_time = None;
         let mut recovery_step = None;
         if self.world.profile.has(Operation::Recovery) {

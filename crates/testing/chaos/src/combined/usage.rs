@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use test_cluster::{anonymous_bytes, binaries};
+use test_cluster::anonymous_bytes;
 
 use super::history::Time;
 use super::operations::Operation;
@@ -66,7 +66,6 @@ impl Usage {
         self.logs
             .resize_with(cluster.servers.len(), LogSample::default);
 
-        let current_program = binaries::tikv_server()?;
         for (number, server) in cluster.servers.iter_mut().enumerate() {
             if server.process().exit_status()?.is_some() {
                 continue;
@@ -88,8 +87,7 @@ impl Usage {
                 world.note_activity_everywhere(Operation::LogPurge, last_sample);
             }
 
-            let is_released = world.release.is_running() && server.program != current_program;
-            let is_too_large = bytes > log_bytes_max(&world.profile) && !is_released;
+            let is_too_large = bytes > log_bytes_max(&world.profile);
             let too_large_since = is_too_large.then(|| earlier.too_large_since.unwrap_or(now));
             ensure!(
                 too_large_since.is_none_or(|since| now < since + LOG_EXCESS_TIME_MAX),

@@ -19,7 +19,6 @@ use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
 use super::pd::Route;
 use super::profile::Profile;
-use super::release::Release;
 use super::tenants::Tenants;
 use crate::cluster::Cluster;
 
@@ -65,7 +64,6 @@ pub(super) struct World {
     pub(super) application: OnceCell<::client::Client>,
     pub(super) history: Mutex<History>,
     pub(super) activities: Mutex<Vec<Activity>>,
-    pub(super) release: Release,
     pub(super) at_rest: AtRest,
     /// The region that the last merge has removed.
     pub(super) last_merged: Mutex<Option<Route>>,
@@ -106,7 +104,6 @@ impl World {
             application: OnceCell::new(),
             history: Mutex::default(),
             activities: Mutex::default(),
-            release: Release::default(),
             at_rest,
             last_merged: Mutex::default(),
             backup_directory,

@@ -1,4 +1,5 @@
 //! A rolling upgrade from the last release, whose `tikv-server` is named by `TIKV_RELEASED_SERVER`.
+//! `cargo xtask test --full` builds that release, and sets the variable.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -58,6 +59,6 @@ async fn no_request_fails_while_each_server_is_upgraded() {
     installation.upgrade();
     restart_each_under_load(&mut cluster).await;
 
-    // The check needs the new cluster version.
+    // Replicas of both releases have applied the same entries, and must have the same data.
     until_consistent(&cluster.pd_endpoints().remove(0)).await;
 }

@@ -82,7 +82,6 @@ async fn transact(world: &World, client: &Client, rng: &mut StdRng) {
     };
     let contents: Vec<(Key, Content)> = keys.iter().map(random_content).collect();
 
-    let _admission = world.release.admit_transaction().await;
     let gc_hold = world.snapshot().await;
     let began = gc_hold.requested;
 

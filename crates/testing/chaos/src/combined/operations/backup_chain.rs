@@ -29,11 +29,6 @@ struct Taken {
 }
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    // A released store cannot tell raw keys from transactional ones.
-    if world.release.is_running() {
-        return;
-    }
-
     let home = world
         .backup_directory
         .join(format!("chain-{}", world.now().as_millis()));

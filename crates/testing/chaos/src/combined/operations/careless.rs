@@ -50,11 +50,6 @@ struct Tenant<'a> {
 }
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    // A released store trusts the timestamps of its clients.
-    if world.release.is_running() {
-        return;
-    }
-
     let table = world.client.layout.random_table(KeyMode::Txn, rng);
     let tenant = Tenant {
         world,

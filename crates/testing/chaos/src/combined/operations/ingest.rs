@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 use super::{Operation, log_replay, random_pause, ranges};
 use crate::combined::client::Client;
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Write, WritePath};
-use crate::combined::layout::{Api, Key, KeyMode, Span, Value};
+use crate::combined::layout::{Key, KeyMode, Span, Value};
 use crate::combined::pd::Route;
 use crate::combined::rpc::{Failure, write_option};
 use crate::combined::world::World;
@@ -39,12 +39,7 @@ pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
     let table = world.client.layout.any_table(rng);
     let span = world.pick_span(table, rng);
 
-    let has_raw_versions = world.profile.api == Api::V2 && span.table.mode == KeyMode::Raw;
-    if has_raw_versions && world.release.is_running() {
-        return;
-    }
-
-    if span.table.mode == KeyMode::Txn && !world.release.is_running() && rng.random_ratio(1, 4) {
+    if span.table.mode == KeyMode::Txn && rng.random_ratio(1, 4) {
         return log_replay::run(world, span, rng).await;
     }
     write_and_ingest(world, Operation::Ingest, span, None, rng).await;

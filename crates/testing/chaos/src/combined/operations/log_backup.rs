@@ -46,10 +46,6 @@ struct Log<'a> {
 }
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    if world.release.is_running() {
-        return;
-    }
-
     let mut log = Log {
         world,
         table_number: world.client.layout.any_table(rng).number,

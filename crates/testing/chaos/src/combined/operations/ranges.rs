@@ -38,11 +38,6 @@ pub(super) async fn wipe(world: &World, span: &Span) {
 }
 
 async fn complete_wipe(world: &World, span: &Span, kind: WipeKind, began: Time) {
-    let _exclusion = match span.table.mode {
-        KeyMode::Txn => world.release.exclude_transactions().await,
-        KeyMode::Raw => None,
-    };
-
     let client = &world.client;
     let delete_rows = async |route: &Route, rows: &Span| {
         let (start, end) = client.layout.bounds(rows);

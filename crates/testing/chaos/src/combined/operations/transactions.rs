@@ -47,7 +47,6 @@ pub(super) async fn run(world: &World, mode: Operation, rng: &mut StdRng) {
         }
     }));
 
-    let _admission = world.release.admit_transaction().await;
     let snapshot = world.snapshot().await;
     let began = snapshot.requested;
     let transaction = Transaction {

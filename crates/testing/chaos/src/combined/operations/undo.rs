@@ -13,11 +13,6 @@ use crate::combined::world::World;
 const AGE_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    // A released store does not record when a range deletion has ended.
-    if world.release.is_running() {
-        return;
-    }
-
     let table = world.client.layout.random_table(KeyMode::Txn, rng);
     let span = world.pick_span(table, rng);
 

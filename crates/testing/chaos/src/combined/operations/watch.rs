@@ -40,10 +40,6 @@ struct Watcher<'a> {
 }
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    if world.release.is_running() {
-        return;
-    }
-
     let layout = &world.client.layout;
     let table = match world.profile.api {
         Api::V2 => layout.any_table(rng),

@@ -44,11 +44,6 @@ const REQUEST_WEIGHTS: [(Request, u32); 10] = [
 ];
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    // The last release has no HTTP API.
-    if world.release.is_running() {
-        return;
-    }
-
     let exchange = Exchange::begin(world).await;
     let table = world.client.layout.random_table(KeyMode::Txn, rng);
 
