@@ -199,9 +199,8 @@ impl Session<'_> {
 
 fn failure_of(error: client::Error) -> Failure {
     match error {
-        client::Error::Invalid(_) | client::Error::Rejected(_) => {
-            Failure::Fatal(Error::Rejected(error.to_string()))
-        }
+        client::Error::Invalid(message) => Failure::Fatal(Error::Rejected(message)),
+        client::Error::Rejected(rejection) => Failure::Fatal(rejection.into()),
         _ => Failure::Transient(error.to_string()),
     }
 }

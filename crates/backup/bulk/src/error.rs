@@ -1,5 +1,6 @@
 //! The errors of a job, and the failures of one attempt within it.
 
+use client::{Rejection, RejectionKind};
 use external_storage::{is_unavailable, was_stopped};
 use grpcio::RpcStatusCode;
 use kvproto::errorpb;
@@ -72,12 +73,26 @@ pub enum Error {
     /// The cluster has rejected a request, and would reject it again.
     #[error("{0}")]
     Rejected(String),
+
+    /// The caller lacks a role for a request.
+    #[error("{0}")]
+    PermissionDenied(String),
 }
 
-/// Returns whether the caller lacks a role for what has failed.
-#[must_use]
-pub fn is_denied(error: &Error) -> bool {
-    matches!(error, Error::Rejected(text) if text.contains(client::REJECTION_WORDS))
+impl Error {
+    /// Converts the message with which a store or PD has rejected a request.
+    fn rejected(message: impl Into<String>) -> Error {
+        Rejection::parse(message).into()
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        match rejection.kind() {
+            RejectionKind::PermissionDenied => Error::PermissionDenied(rejection.to_string()),
+            _ => Error::Rejected(rejection.to_string()),
+        }
+    }
 }
 
 impl From<external_storage::Error> for Error {
@@ -108,9 +123,10 @@ pub(crate) enum Failure {
 impl Failure {
     /// Converts the error message in the response of a store.
     pub(crate) fn of_message(message: &str) -> Failure {
-        match is_unavailable(message) {
-            true => Failure::Outage(message.to_owned()),
-            false => Error::Rejected(message.to_owned()).into(),
+        if is_unavailable(message) {
+            Failure::Outage(message.to_owned())
+        } else {
+            Error::rejected(message).into()
         }
     }
 
@@ -130,7 +146,9 @@ impl Failure {
         if let Failure::Transient(text)
         | Failure::Disconnected(text)
         | Failure::Outage(text)
-        | Failure::Fatal(Error::Rejected(text) | Error::Unsupported(text)) = &mut self
+        | Failure::Fatal(
+            Error::Rejected(text) | Error::PermissionDenied(text) | Error::Unsupported(text),
+        ) = &mut self
         {
             *text = format!("{place}: {text}");
         }
@@ -160,8 +178,8 @@ impl From<grpcio::Error> for Failure {
         let is_disk_full = status.message().contains("DiskSpaceNotEnough");
         match status.code() {
             RpcStatusCode::UNIMPLEMENTED => Error::Unsupported(error.to_string()).into(),
-            RpcStatusCode::INVALID_ARGUMENT => Error::Rejected(error.to_string()).into(),
-            RpcStatusCode::PERMISSION_DENIED => Error::Rejected(status.message().to_owned()).into(),
+            RpcStatusCode::INVALID_ARGUMENT => Error::rejected(error.to_string()).into(),
+            RpcStatusCode::PERMISSION_DENIED => Error::rejected(status.message()).into(),
             _ if is_disk_full => Error::Rejected(error.to_string()).into(),
             RpcStatusCode::UNAVAILABLE => Failure::Disconnected(error.to_string()),
             _ => Failure::Transient(error.to_string()),
@@ -171,9 +189,12 @@ impl From<grpcio::Error> for Failure {
 
 impl From<pd_client::Error> for Failure {
     fn from(error: pd_client::Error) -> Failure {
-        match error.is_transient() {
-            true => Failure::Transient(format!("PD: {error}")),
-            false => Error::Rejected(format!("PD: {error}")).into(),
+        let message = format!("PD: {error}");
+
+        if error.is_transient() {
+            Failure::Transient(message)
+        } else {
+            Error::rejected(message).into()
         }
     }
 }
@@ -183,6 +204,7 @@ impl From<client::Error> for Failure {
         match error {
             client::Error::Unavailable(cause) => Failure::Transient(cause),
             client::Error::Locked { .. } => Failure::Transient(error.to_string()),
+            client::Error::Rejected(rejection) => Failure::Fatal(rejection.into()),
             _ => Error::Rejected(error.to_string()).into(),
         }
     }
@@ -200,6 +222,17 @@ mod tests {
 
         assert!(!Failure::of_message(outage).at("store 1").is_fatal());
         assert!(Failure::of_message("PermissionDenied: 403 Forbidden").is_fatal());
+    }
+
+    #[test]
+    fn missing_role_stays_recognizable_when_its_store_is_named() {
+        let message = "permission denied for \"app\": Backup needs the role admin";
+        let status = RpcStatus::with_message(RpcStatusCode::PERMISSION_DENIED, message.to_owned());
+
+        assert_eq!(
+            Failure::from(grpcio::Error::RpcFailure(status)).at("store 1"),
+            Failure::Fatal(Error::PermissionDenied(format!("store 1: {message}")))
+        );
     }
 
     #[test]

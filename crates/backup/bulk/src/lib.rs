@@ -31,7 +31,7 @@ pub use archive::Location;
 pub use backup::{Backup, BackupOptions, Compression};
 pub use check::{Caveat, Check};
 pub use cluster::Cluster;
-pub use error::{Error, Result, is_denied};
+pub use error::{Error, Result};
 pub use export::{export_at, require_no_gap};
 pub use import::{AscendingImport, Import, ImportOptions, ImportSummary, Order, ReadAgain, Visit};
 pub use keys::KeyKind;

@@ -106,7 +106,7 @@ impl Router {
                 Sent::Served(response) => return Ok((response, rest)),
                 Sent::Retry => {}
                 Sent::TooLarge(_) if length > 1 => attempts.items_max = length / 2,
-                Sent::TooLarge(reason) => return Err(Error::Rejected(reason)),
+                Sent::TooLarge(reason) => return Err(Error::rejected(reason)),
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use txn_types::TimeStamp;
 
+use crate::Rejection;
+
 /// The result of a call to the cluster.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -61,7 +63,7 @@ pub enum Error {
 
     /// The cluster has rejected the call, and would reject it again.
     #[error("{0}")]
-    Rejected(String),
+    Rejected(Rejection),
 
     /// A write may or may not have taken effect. A transaction is still atomic.
     ///
@@ -118,12 +120,17 @@ impl Error {
             Error::Conflict { .. } | Error::Deadlock { .. } | Error::LockLost
         )
     }
+
+    pub(crate) fn rejected(message: impl Into<String>) -> Error {
+        Error::Rejected(Rejection::parse(message))
+    }
 }
 
 /// Converts the `error` text of a raw response, which is empty on success.
 pub(crate) fn check_text(text: String) -> Result<()> {
-    match text.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Rejected(text)),
+    if text.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::rejected(text))
     }
 }

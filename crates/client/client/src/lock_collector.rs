@@ -115,7 +115,7 @@ impl LockCollector {
 
             let too_large = match router.send(&route, request, &mut attempts).await? {
                 Sent::Retry => continue,
-                Sent::TooLarge(reason) => Error::Rejected(reason),
+                Sent::TooLarge(reason) => Error::rejected(reason),
                 Sent::Served(response) => match response.error.as_ref() {
                     None => return Ok(page_of(response.locks.into_vec(), self.page_limit, range)),
                     Some(error) if is_too_large(error) => rejected(error),
@@ -206,7 +206,7 @@ impl LockCollector {
             Ok(Status::Ended(Outcome::RolledBack)) => LockOutcome::RolledBack,
 
             // One damaged transaction must not keep the locks of the others.
-            Err(Error::Rejected(reason)) => LockOutcome::Rejected(reason),
+            Err(Error::Rejected(rejection)) => LockOutcome::Rejected(rejection.to_string()),
             Err(error) => return Err(error),
         };
 

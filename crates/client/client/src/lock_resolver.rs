@@ -254,7 +254,7 @@ impl LockResolver {
 
         match self.check(request).await? {
             Status::Ended(outcome) => Ok(outcome),
-            status => Err(Error::Rejected(format!(
+            status => Err(Error::rejected(format!(
                 "a store has not ended the transaction {start_ts}: {status:?}"
             ))),
         }
@@ -339,7 +339,7 @@ impl LockResolver {
         // Stores would take the commit timestamp 0 for a rollback.
         if commit_ts <= primary.lock_version {
             let reason = "the locks of an async commit have no commit timestamp";
-            return Err(Error::Rejected(reason.to_owned()));
+            return Err(Error::rejected(reason));
         }
         Ok(Some(Outcome::Committed(commit_ts.into())))
     }
@@ -519,7 +519,7 @@ pub(crate) fn rejected(error: &KeyError) -> Error {
 
     let kind = kinds.into_iter().find(|(holds, _)| *holds);
     let text = kind.map_or("unknown key error", |(_, text)| text);
-    Error::Rejected(text.to_owned())
+    Error::rejected(text)
 }
 
 #[cfg(test)]

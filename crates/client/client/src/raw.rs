@@ -441,7 +441,7 @@ impl RawClient {
             match router.send(&route, request(&part), &mut attempts).await? {
                 Sent::Served(response) => check(response)?,
                 Sent::Retry => continue,
-                Sent::TooLarge(reason) => return Err(Error::Rejected(reason)),
+                Sent::TooLarge(reason) => return Err(Error::rejected(reason)),
             }
 
             if part.end == rest.end {

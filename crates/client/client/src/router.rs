@@ -140,7 +140,7 @@ impl Router {
         loop {
             let failure = match timer.timeout(attempts.time_left(), request()).await {
                 Ok(Ok(response)) => return Ok(response),
-                Ok(Err(CallError::Rejected(reason))) => return Err(Error::Rejected(reason)),
+                Ok(Err(CallError::Rejected(reason))) => return Err(Error::rejected(reason)),
                 Ok(Err(error)) => format!("PD: {error}"),
                 Err(_) => "PD does not respond".to_owned(),
             };
@@ -243,7 +243,7 @@ impl Router {
             match self.send(&route, request(), attempts).await? {
                 Sent::Served(response) => return Ok(response),
                 Sent::Retry => {}
-                Sent::TooLarge(reason) => return Err(Error::Rejected(reason)),
+                Sent::TooLarge(reason) => return Err(Error::rejected(reason)),
             }
         }
     }
@@ -260,8 +260,8 @@ impl Router {
         match sent.await? {
             Sent::Served(response) => match R::response_of(response) {
                 Some(response) => Ok(Sent::Served(response)),
-                None => Err(Error::Rejected(
-                    "a store has sent the response of another RPC".to_owned(),
+                None => Err(Error::rejected(
+                    "a store has sent the response of another RPC",
                 )),
             },
             Sent::Retry => Ok(Sent::Retry),
@@ -314,7 +314,7 @@ impl Router {
                 }
                 Some(error) => Failure::Region(Box::new(error)),
             },
-            Err(CallError::Rejected(reason)) => return Err(Error::Rejected(reason)),
+            Err(CallError::Rejected(reason)) => return Err(Error::rejected(reason)),
             Err(error) => Failure::Call(error),
         };
 

@@ -148,12 +148,12 @@ impl<'a> Pager<'a> {
                     self.page_pairs = limit / 2;
                     continue;
                 }
-                Sent::TooLarge(reason) => return Err(Error::Rejected(reason)),
+                Sent::TooLarge(reason) => return Err(Error::rejected(reason)),
             };
 
             if pairs.iter().any(|pair| !covered.contains(&pair.key)) {
                 let reason = "a store has returned a key outside the range of a scan";
-                return Err(Error::Rejected(reason.to_owned()));
+                return Err(Error::rejected(reason));
             }
 
             // After a full page, the region may have more.

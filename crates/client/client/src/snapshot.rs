@@ -10,7 +10,7 @@ use crate::batches::concurrently;
 use crate::lock_resolver::rejected;
 use crate::passed_locks::PassedLocks;
 use crate::scan::{self, Source};
-use crate::{Client, Error, Pairs, Result, Scan};
+use crate::{Client, Error, Pairs, RejectionKind, Result, Scan};
 
 /// The replica that serves a read. The result is the same from each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -168,8 +168,8 @@ impl Snapshot {
 
         match snapshot.batch_get_versioned(&keys).await {
             Ok(pairs) => Ok(Some(pairs.collect())),
-            Err(Error::Rejected(reason))
-                if pair_bytes_max.is_some() && reason.contains("max read size exceeded") =>
+            Err(Error::Rejected(rejection))
+                if pair_bytes_max.is_some() && rejection.kind() == RejectionKind::ReadTooLarge =>
             {
                 Ok(None)
             }

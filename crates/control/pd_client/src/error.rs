@@ -1,5 +1,6 @@
 //! The errors of calls to PD, classified by how the store can react.
 
+use grpcio::RpcStatusCode;
 use kvproto::pdpb::ErrorType;
 
 /// The result of a call to PD.
@@ -35,6 +36,8 @@ pub enum Error {
     Rpc {
         /// The name of the RPC.
         method: &'static str,
+        /// What the caller can conclude from the failure.
+        cause: RpcCause,
         /// The transport's error message.
         detail: String,
     },
@@ -57,6 +60,14 @@ pub enum Error {
     /// gets this too: compare the region of the empty key with the prepared one.
     #[error("the cluster is already bootstrapped")]
     AlreadyBootstrapped,
+    /// Two stores have bootstrapped TiKV's PD at once. The next attempt learns which won.
+    #[error("Bootstrap: rejected ({kind:?}): {message}")]
+    BootstrapConflict {
+        /// The error type in the response header.
+        kind: ErrorType,
+        /// The error message in the response header.
+        message: String,
+    },
     /// This store was permanently removed from the cluster.
     #[error("store is tombstone: {0}")]
     StoreTombstone(String),
@@ -100,6 +111,34 @@ pub enum Error {
     Closed,
 }
 
+/// The cause of an [`Error::Rpc`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RpcCause {
+    /// The connection has failed, or the member is not the PD leader.
+    Unavailable,
+    /// The caller may not make this call.
+    PermissionDenied,
+    /// Any other cause.
+    Other,
+}
+
+impl RpcCause {
+    pub(crate) fn of(error: &grpcio::Error) -> RpcCause {
+        let (grpcio::Error::RpcFailure(status) | grpcio::Error::RpcFinished(Some(status))) = error
+        else {
+            return RpcCause::Other;
+        };
+
+        match status.code() {
+            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED => RpcCause::Unavailable,
+            RpcStatusCode::PERMISSION_DENIED => RpcCause::PermissionDenied,
+            // TiKV's PD does not always send `UNAVAILABLE` with these words.
+            _ if says_not_leader(status.message()) => RpcCause::Unavailable,
+            _ => RpcCause::Other,
+        }
+    }
+}
+
 /// Returns whether a status message says that the server is not the leader.
 pub(crate) fn says_not_leader(message: &str) -> bool {
     let phrases = ["not leader", "no leader", "is not served", "not primary"];
@@ -110,18 +149,10 @@ impl Error {
     /// Returns whether the call may succeed later, as after it has failed for lack of a PD leader.
     pub fn is_transient(&self) -> bool {
         match self {
-            Error::Unreachable { .. } | Error::Timeout { .. } => true,
-            Error::Rpc { detail, .. } => {
-                says_not_leader(detail)
-                    || detail.contains("UNAVAILABLE")
-                    || detail.contains("CANCELLED")
+            Error::Unreachable { .. } | Error::Timeout { .. } | Error::BootstrapConflict { .. } => {
+                true
             }
-            // Two stores have bootstrapped TiKV's PD at once. The next attempt learns which won.
-            Error::Refused {
-                method: "Bootstrap",
-                message,
-                ..
-            } => message.contains("ErrEtcdTxnConflict"),
+            Error::Rpc { cause, .. } => *cause == RpcCause::Unavailable,
             _ => false,
         }
     }
@@ -136,6 +167,9 @@ impl Error {
             ErrorType::INCOMPATIBLE_VERSION => Error::IncompatibleVersion(message),
             ErrorType::REGION_NOT_FOUND => Error::RegionNotFound(message),
             ErrorType::ENTRY_NOT_FOUND => Error::EntryNotFound(message),
+            kind if method == "Bootstrap" && message.contains("ErrEtcdTxnConflict") => {
+                Error::BootstrapConflict { kind, message }
+            }
             kind => Error::Refused {
                 method,
                 kind,

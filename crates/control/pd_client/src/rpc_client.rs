@@ -21,7 +21,7 @@ use security::Security;
 
 use crate::bell::Bell;
 use crate::connection::{Connection, Connector};
-use crate::error::says_not_leader;
+use crate::error::{RpcCause, says_not_leader};
 use crate::outbox::HeartbeatOutbox;
 use crate::tso_batcher::TsoBatcher;
 use crate::{Config, Error, ReconnectHandler, RegionHeartbeatHandler, Result};
@@ -318,6 +318,7 @@ fn call_error(method: &'static str, error: &grpcio::Error) -> Error {
         grpcio::Error::QueueShutdown => Error::Closed,
         other => Error::Rpc {
             method,
+            cause: RpcCause::of(other),
             detail: other.to_string(),
         },
     }

@@ -16,7 +16,7 @@ use crate::connection::Connection;
 use crate::reports::{first_of, keep_streaming};
 use crate::rpc_client::Inner;
 use crate::tso_batcher::{BATCH_TIMESTAMPS_MAX, Waiter};
-use crate::{Error, Result};
+use crate::{Error, Result, RpcCause};
 
 const METHOD: &str = "Tso";
 
@@ -47,6 +47,7 @@ pub(crate) async fn get_tso(inner: Arc<Inner>, count: u32) -> Result<TimeStamp> 
     if inner.tso.lock().push(Waiter { count, deliver }).is_err() {
         return Err(Error::Rpc {
             method: METHOD,
+            cause: RpcCause::Other,
             detail: "too many callers wait for a timestamp".to_owned(),
         });
     }

@@ -2,16 +2,13 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
+use client::RejectionKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{metrics, wire};
 
 pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
-
-/// A store reports these cases only as texts.
-const TOO_LARGE_WORDS: [&str; 2] = ["too large", "max read size exceeded"];
-const COMPACTED_WORDS: &str = "below the safe point";
 
 /// What has gone wrong. Later versions may add codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -126,15 +123,18 @@ impl From<client::Error> for ApiError {
             | Error::Locked { .. } => Code::Conflict,
             Error::Unavailable(_) => Code::Unavailable,
             Error::Undetermined(_) => Code::OutcomeUnknown,
-            Error::Rejected(reason) if reason.contains(COMPACTED_WORDS) => Code::Compacted,
-            // The store counts the encoded key.
-            Error::Rejected(reason) if reason.contains("KeyTooLarge") => {
-                return Code::TooLarge.because(
-                    "a key is too long: with the default storage.max-key-size it may have 7,279 \
-                     bytes, or 7,275 in a keyspace",
-                );
-            }
-            Error::Rejected(reason) if is_too_large(reason) => Code::TooLarge,
+            Error::Rejected(rejection) => match rejection.kind() {
+                RejectionKind::BelowSafePoint => Code::Compacted,
+                // The store counts the encoded key.
+                RejectionKind::KeyTooLarge => {
+                    return Code::TooLarge.because(
+                        "a key is too long: with the default storage.max-key-size it may have \
+                         7,279 bytes, or 7,275 in a keyspace",
+                    );
+                }
+                RejectionKind::ReadTooLarge | RejectionKind::TooLarge => Code::TooLarge,
+                _ => Code::Internal,
+            },
             Error::Compacted { .. } => Code::Compacted,
             Error::Reset { .. } => Code::Reset,
             // The client's advice is about its own options.
@@ -149,21 +149,25 @@ impl From<client::Error> for ApiError {
     }
 }
 
-fn is_too_large(reason: &str) -> bool {
-    TOO_LARGE_WORDS.iter().any(|words| reason.contains(words))
-}
-
 #[cfg(test)]
 mod tests {
-    use client::Error;
+    use client::{Error, Rejection};
     use test_case::test_case;
 
     use super::*;
 
+    fn rejected(message: &str) -> Error {
+        Error::Rejected(Rejection::parse(message))
+    }
+
     #[test_case(Error::Undetermined("no response".to_owned()) => (504, "outcome_unknown".to_owned()))]
     #[test_case(Error::Unavailable("no leader".to_owned()) => (503, "unavailable".to_owned()))]
     #[test_case(Error::LockLost => (409, "conflict".to_owned()))]
-    #[test_case(Error::Rejected("checksum mismatch".to_owned()) => (500, "internal".to_owned()))]
+    #[test_case(rejected("checksum mismatch") => (500, "internal".to_owned()))]
+    #[test_case(rejected("below the safe point") => (410, "compacted".to_owned()))]
+    #[test_case(rejected("KeyTooLarge") => (413, "too_large".to_owned()))]
+    #[test_case(rejected("max read size exceeded") => (413, "too_large".to_owned()))]
+    #[test_case(rejected("raft entry is too large") => (413, "too_large".to_owned()))]
     fn status_and_code(error: Error) -> (u16, String) {
         let code = ApiError::from(error).code;
         (code.status().as_u16(), code.name())

@@ -147,9 +147,9 @@ impl Keyspaces {
                 self.lookups.lock().insert(name.to_owned(), lookup);
                 Ok(keyspace_id)
             }
-            Err(client::Error::Rejected(reason)) => {
+            Err(client::Error::Rejected(rejection)) => {
                 self.lookups.lock().remove(name);
-                Err(Code::KeyspaceNotFound.because(reason))
+                Err(Code::KeyspaceNotFound.because(rejection.message()))
             }
             Err(error) => last_id.ok_or_else(|| error.into()),
         }

@@ -138,7 +138,7 @@ impl Application {
         let is_expected = match error {
             Error::Unavailable(_) | Error::Locked { .. } => true,
             // A lock may be resolved, and its transaction collected, while the client looks it up.
-            Error::Rejected(reason) => reason.contains("safe point"),
+            Error::Rejected(rejection) => rejection.message().contains("safe point"),
             _ => error.is_retryable(),
         };
         assert!(is_expected, "the application has failed: {error}");

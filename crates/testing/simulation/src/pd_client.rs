@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use pd::{PdInstance, RegionHeartbeats};
 use pd_client::{
     BoxFuture, Error, HeartbeatOutbox, PdClient, ReconnectHandler, RegionHeartbeatHandler,
-    RegionWithLeader, Result,
+    RegionWithLeader, Result, RpcCause,
 };
 use runtime::Runtime;
 use txn_types::TimeStamp;
@@ -81,16 +81,17 @@ impl SimulatedPdClient {
         let cluster = self.cluster();
         async move {
             let cluster = cluster.ok_or(Error::Closed)?;
-            let failed = |detail: String| Error::Rpc {
+            let failed = |cause, detail| Error::Rpc {
                 method: "PD",
+                cause,
                 detail,
             };
             let pd = cluster
                 .pd
                 .running()
-                .ok_or_else(|| failed("no leader".to_owned()))?;
+                .ok_or_else(|| failed(RpcCause::Unavailable, "no leader".to_owned()))?;
             let response = cluster.pd.call(request(cluster.clone(), pd)).await;
-            response.map_err(|error| failed(error.to_string()))
+            response.map_err(|error| failed(RpcCause::Other, error.to_string()))
         }
         .boxed()
     }

@@ -24,7 +24,6 @@ use self::checkpoint::{CHECKPOINT, Checkpoint};
 use self::parts::CopiedParts;
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
-use crate::error::is_denied;
 use crate::manifest::{Manifest, Section};
 use crate::session::Session;
 use crate::stored::StoredBackup;
@@ -398,7 +397,7 @@ impl<'a> Backup<'a> {
     fn save_or_abandon(&self, error: &Error) {
         let has_files = self.parts.lock().all_files().next().is_some();
 
-        if is_denied(error) && !has_files {
+        if matches!(error, Error::PermissionDenied(_)) && !has_files {
             self.clean_up();
         } else {
             self.try_save();

@@ -7,7 +7,6 @@ use futures::TryStreamExt as _;
 use txn_types::{Key, KeyRange};
 
 use super::BackupOptions;
-use crate::error::is_denied;
 use crate::keys::{Keys, span_of};
 use crate::manifest::{Manifest, Section};
 use crate::session::Session;
@@ -67,7 +66,7 @@ fn kinds_for(
     if cluster.api_version == ApiVersion::V1 && !is_txn_range {
         for (cf, name) in [(ColumnFamily::Write, "write"), (ColumnFamily::Lock, "lock")] {
             let first_kind = match first_kind_in(session, cf, &options.range) {
-                Err(error) if is_denied(&error) => None,
+                Err(Error::PermissionDenied(_)) => None,
                 found => found?,
             };
 

@@ -246,7 +246,9 @@ impl Cluster {
         })?;
 
         let base = match NewBase::settle(&task, to) {
-            Err(error @ (Error::Storage(_) | Error::Rejected(_))) if is_new => {
+            Err(error @ (Error::Storage(_) | Error::Rejected(_) | Error::PermissionDenied(_)))
+                if is_new =>
+            {
                 task.change(|| task.stop())?;
                 return Err(error);
             }

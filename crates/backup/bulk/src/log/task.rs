@@ -18,7 +18,7 @@ use super::catalog::{Catalog, ChainLengths};
 use super::schedule::Schedule;
 use crate::archive::Archive;
 use crate::barrier::Barrier;
-use crate::error::{Failure, is_denied};
+use crate::error::Failure;
 use crate::keys::keyspace_id_in;
 use crate::session::Session;
 use crate::{Error, KeyKind, Location, Result};
@@ -228,7 +228,7 @@ impl<'s, 'a> Task<'s, 'a> {
 
         // After any other error the task may exist, and then needs the barrier.
         match task.save_info() {
-            Err(error) if is_denied(&error) => task.stop().and(Err(error)),
+            Err(error @ Error::PermissionDenied(_)) => task.stop().and(Err(error)),
             stored => stored.map(|()| task),
         }
     }

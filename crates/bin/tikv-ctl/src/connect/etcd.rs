@@ -179,6 +179,16 @@ fn is_election(error: &grpcio::Error) -> bool {
     status.code() == RpcStatusCode::UNAVAILABLE && status.message().starts_with("etcdserver:")
 }
 
+/// Returns whether a read has failed because etcd has discarded its revision.
+pub(crate) fn is_compacted(error: &anyhow::Error) -> bool {
+    let Some(grpcio::Error::RpcFailure(status)) = error.downcast_ref() else {
+        return false;
+    };
+
+    // A future revision has the same status code.
+    status.message().contains("compacted")
+}
+
 /// Returns the condition that a key was last written at `revision`, or is absent if that is 0.
 pub(crate) fn written_at(key: &str, revision: i64) -> Compare {
     let mut condition = Compare::default();

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::anyhow;
 use online_config::ReadableSize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
@@ -14,7 +13,8 @@ use serde_json::{Value, json};
 use crate::commands::cluster::members::{self, Members};
 use crate::commands::storage::collector::CollectorReport;
 use crate::connect::pd_http::PdEndpoints;
-use crate::connect::status::{Rejection, Request};
+use crate::connect::rejection::Rejection;
+use crate::connect::status::Request;
 use crate::flags::Target;
 
 /// One peer of a region.
@@ -381,7 +381,7 @@ impl PdApi {
 }
 
 fn rejected(rejection: Rejection) -> anyhow::Error {
-    anyhow!("PD rejected the request: {rejection}")
+    rejection.into_error("PD rejected the request")
 }
 
 /// Percent-encodes bytes for a URL query.

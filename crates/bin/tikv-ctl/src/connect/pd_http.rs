@@ -6,23 +6,19 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
 
-use crate::connect::status::{Rejection, Request, Status};
+use crate::connect::rejection::{Cause, Rejection};
+use crate::connect::status::{Request, Status};
 use crate::connect::survey;
 use crate::flags::Target;
 
 /// The status code of a member that knows no PD leader.
 const NO_LEADER: u16 = 503;
-/// Part of PD's error message before the first store has joined.
-const NOT_BOOTSTRAPPED: &str = "not bootstrapped";
 /// Timeout for asking a member why there is no leader. An isolated member responds at once; any
 /// other waits 3 s for an election.
 const REASON_MAX: Duration = Duration::from_secs(4);
-
-/// Part of a member's error when its leader has just failed. An election follows.
-const LEADER_GONE: &str = "failed to forward to the PD leader";
 
 const ELECTION_POLL: Duration = Duration::from_millis(200);
 const ELECTION_POLLS: usize = 20;
@@ -67,7 +63,7 @@ impl PdEndpoints {
         for _ in 0..ELECTION_POLLS {
             match self.try_each(request, path) {
                 #[expect(clippy::disallowed_methods, reason = "the HTTP client blocks too")]
-                Err(error) if error.to_string().contains(LEADER_GONE) => {
+                Err(error) if Cause::of(&error) == Cause::LeaderGone => {
                     std::thread::sleep(ELECTION_POLL)
                 }
                 response => return response,
@@ -82,12 +78,14 @@ impl PdEndpoints {
         path: &str,
     ) -> anyhow::Result<Result<String, Rejection>> {
         let mut error = anyhow!("no PD endpoint is given");
-        let (mut unreachable, mut leaderless) = (Vec::new(), None);
+        let mut unreachable = Vec::new();
+        let mut leaderless = None;
+
         let count = self.servers.len();
         for at in (0..count).map(|step| (self.last.get() + step) % count) {
             match self.servers[at].send(request, path) {
                 Ok(Err(rejection)) if rejection.code == NO_LEADER => {
-                    leaderless = Some(format!("{} says: {rejection}", self.servers[at].origin()));
+                    leaderless = Some((self.servers[at].origin(), rejection));
                 }
                 Ok(response_body) => {
                     self.last.set(at);
@@ -99,12 +97,20 @@ impl PdEndpoints {
                 }
             }
         }
+
         // A member's error names the missing members, including those not listed in `--pd`.
-        match leaderless {
-            Some(message) if unreachable.is_empty() => bail!("{message}"),
-            Some(message) => bail!("no response from {}; {message}", unreachable.join(" and ")),
-            None => {}
+        if let Some((origin, rejection)) = leaderless {
+            let context = if unreachable.is_empty() {
+                format!("{origin} says")
+            } else {
+                format!(
+                    "no response from {}; {origin} says",
+                    unreachable.join(" and ")
+                )
+            };
+            return Err(rejection.into_error(&context));
         }
+
         Err(error.context(format!("failed to reach PD at {}; check --pd", self.names)))
     }
 
@@ -115,10 +121,10 @@ impl PdEndpoints {
     ) -> anyhow::Result<Option<T>> {
         let text = match self.send(&Request::Get, path)? {
             Ok(text) => text,
-            Err(rejection) if rejection.message.contains(NOT_BOOTSTRAPPED) => return Ok(None),
+            Err(rejection) if rejection.cause == Cause::NotBootstrapped => return Ok(None),
             Err(rejection) => {
                 let short = path.split('?').next().unwrap_or_default();
-                bail!("PD rejected {short}: {rejection}")
+                return Err(rejection.into_error(&format!("PD rejected {short}")));
             }
         };
         let value = serde_json::from_str(&text);
@@ -257,7 +263,7 @@ pub(crate) mod tests {
         let is_elected = AtomicBool::new(false);
         let follower = serve(2, move |_| match is_elected.swap(true, Ordering::Relaxed) {
             true => response(200, "", "done"),
-            false => response(503, "", &json!(LEADER_GONE).to_string()),
+            false => response(503, "", "\"failed to forward to the PD leader\""),
         });
         let result = endpoints(&[&follower]).send(&Request::Delete, "/pd/x");
         assert_eq!(result.unwrap().unwrap(), "done");

@@ -1,13 +1,14 @@
 //! A generic HTTP client for one server, and the config and metrics commands of a store's status
 //! server.
 
-use std::{fmt, fs};
+use std::fs;
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value};
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig, TlsProvider};
 
+use crate::connect::rejection::Rejection;
 use crate::flags::Target;
 use crate::flags::cluster::ConfigOp;
 use crate::text::output::Output;
@@ -31,20 +32,6 @@ pub(crate) enum Request<'a> {
 enum Persist {
     ToFile,
     No,
-}
-
-/// An HTTP error response.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Rejection {
-    /// The HTTP status code.
-    pub(crate) code: u16,
-    pub(crate) message: String,
-}
-
-impl fmt::Display for Rejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 /// An HTTP client for one server.
@@ -118,13 +105,7 @@ impl Status {
                     url = format!("{}{location}", self.origin);
                 }
                 Some(location) if status.is_redirection() => url = location.to_owned(),
-                _ => {
-                    return Ok(Err(Rejection {
-                        code: status.as_u16(),
-                        // Most error bodies are a JSON string.
-                        message: serde_json::from_str(&text).unwrap_or(text),
-                    }));
-                }
+                _ => return Ok(Err(Rejection::parse(status.as_u16(), text))),
             }
         }
         bail!(

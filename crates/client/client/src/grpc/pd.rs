@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
 use pd_client::{
-    GcScope, PdClient as _, RegionWithLeader, RpcClient, delete_gc_barrier, meta_scan,
+    GcScope, PdClient as _, RegionWithLeader, RpcCause, RpcClient, delete_gc_barrier, meta_scan,
     set_gc_barrier,
 };
 use runtime::Runtime;
@@ -40,12 +40,12 @@ pub(crate) async fn keyspace_id(pd: &RpcClient, name: &str) -> Result<u32> {
         Err(error) if error.is_transient() => {
             return Err(Error::Unavailable(format!("PD: {error}")));
         }
-        Err(error) => return Err(Error::Rejected(format!("keyspace {name}: {error}"))),
+        Err(error) => return Err(Error::rejected(format!("keyspace {name}: {error}"))),
     };
 
     match keyspace.get_state() {
         KeyspaceState::ENABLED => Ok(keyspace.get_id()),
-        state => Err(Error::Rejected(format!("keyspace {name} is {state:?}"))),
+        state => Err(Error::rejected(format!("keyspace {name} is {state:?}"))),
     }
 }
 
@@ -177,9 +177,11 @@ fn call_error(error: pd_client::Error) -> CallError {
         pd_client::Error::ClusterIdMismatch { .. }
         | pd_client::Error::TsoRegressed { .. }
         | pd_client::Error::Unimplemented { .. } => CallError::Rejected(format!("PD: {error}")),
-        pd_client::Error::Rpc { detail, .. } if detail.contains("PERMISSION_DENIED") => {
-            CallError::Rejected(format!("PD: {detail}"))
-        }
+        pd_client::Error::Rpc {
+            cause: RpcCause::PermissionDenied,
+            detail,
+            ..
+        } => CallError::Rejected(format!("PD: {detail}")),
         _ => CallError::NoResponse(error.to_string()),
     }
 }

@@ -155,9 +155,9 @@ impl Committer {
         let reached = match self.prewrite_all().await {
             Ok(Prewritten::Committed(commit_ts)) => return (Ok(commit_ts), Cleanup::None),
             Ok(Prewritten::AsyncLocked(commit_ts)) => Ok(commit_ts),
-            Ok(Prewritten::Locked) if needs_one_phase => Err(Error::Rejected(
-                "the keys cannot commit in one phase".to_owned(),
-            )),
+            Ok(Prewritten::Locked) if needs_one_phase => {
+                Err(Error::rejected("the keys cannot commit in one phase"))
+            }
             Ok(Prewritten::Locked) => self.commit_in_second_phase().await,
             Err(error) => Err(error),
         };

@@ -9,7 +9,7 @@ use runtime::Instant;
 use txn_types::TimeStamp;
 
 use crate::transport::GcBarrier;
-use crate::{Client, Error, Result};
+use crate::{Client, Error, RejectionKind, Result};
 
 /// The TTL of the barrier of a watch without a hold.
 const UNNAMED_TTL: Duration = Duration::from_secs(5 * 60);
@@ -73,7 +73,7 @@ impl WatchBarrier {
     pub(super) fn end_after(&mut self, error: &Error) {
         match error {
             Error::Reset { .. } | Error::Compacted { .. } => self.is_held = false,
-            Error::Rejected(reason) if reason.starts_with(security::REJECTION_WORDS) => {
+            Error::Rejected(rejection) if rejection.kind() == RejectionKind::PermissionDenied => {
                 self.is_held = false;
             }
             _ => {}

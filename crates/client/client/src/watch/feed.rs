@@ -28,7 +28,7 @@ use crate::keyspace::KeyMode;
 use crate::region_cache::Route;
 use crate::router::Router;
 use crate::transport::CallError;
-use crate::{Client, Error, Result};
+use crate::{Client, Error, Rejection, RejectionKind, Result};
 
 /// Stores choose the form of their messages by the version of TiCDC that a client claims.
 const PROTOCOL_VERSION: &str = "8.5.0";
@@ -365,14 +365,7 @@ impl Feed {
         Poll::Ready(
             match std::task::ready!(stream.messages.poll_next_unpin(cx)) {
                 Some(Ok(message)) => self.handle_message(store_id, message),
-                Some(Err(CallError::Rejected(reason)))
-                    if reason.starts_with(security::REJECTION_WORDS) =>
-                {
-                    Err(Error::Rejected(reason))
-                }
-                Some(Err(CallError::Rejected(reason))) => Err(Error::Rejected(format!(
-                    "store {store_id} serves no change feed, and may need an upgrade: {reason}"
-                ))),
+                Some(Err(CallError::Rejected(reason))) => Err(stream_rejected(store_id, reason)),
                 Some(Err(_)) | None => {
                     self.close_stream(store_id);
                     Ok(())
@@ -482,7 +475,7 @@ impl Feed {
 
         let mut changes = self.committed[first_new..].iter();
         match changes.find(|(commit_ts, _)| *commit_ts <= span.resolved_ts) {
-            Some((commit_ts, change)) => Err(Error::Rejected(format!(
+            Some((commit_ts, change)) => Err(Error::rejected(format!(
                 "the key \"{}\" was committed at {commit_ts}, but region {} had resolved {}",
                 change.key.escape_ascii(),
                 name.region_id,
@@ -528,9 +521,21 @@ impl Feed {
                 Some(Error::Reset { start, end, ts })
             }
             None if error.has_compatibility() || error.has_duplicate_request() => Some(
-                Error::Rejected(format!("a store has rejected the watch: {error:?}")),
+                Error::rejected(format!("a store has rejected the watch: {error:?}")),
             ),
             None => None,
         }
     }
+}
+
+/// Returns the error for a store that has rejected the stream of a watch.
+fn stream_rejected(store_id: u64, reason: String) -> Error {
+    let rejection = Rejection::parse(reason);
+    if rejection.kind() == RejectionKind::PermissionDenied {
+        return Error::Rejected(rejection);
+    }
+
+    Error::rejected(format!(
+        "store {store_id} serves no change feed, and may need an upgrade: {rejection}"
+    ))
 }

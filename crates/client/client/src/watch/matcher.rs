@@ -104,7 +104,7 @@ impl Matcher {
                 Ok(())
             }
             None if is_commit && end.commit_ts > self.checkpoint.into_inner() => {
-                Err(Error::Rejected(format!(
+                Err(Error::rejected(format!(
                     "the transaction {start_ts} has committed the key \"{}\" without a prewrite",
                     key.escape_ascii()
                 )))

@@ -44,17 +44,20 @@ pub(crate) struct Holder {
 pub(crate) enum RunError {
     #[error("{0}")]
     Call(client::Error),
+    /// The redacted message of a store that has rejected a request.
+    #[error("{0}")]
+    Rejected(String),
     #[error("locks are left after {SCANS_MAX} scans, although the stores report them resolved")]
     LocksLeft,
 }
 
 impl From<client::Error> for RunError {
     fn from(error: client::Error) -> RunError {
-        RunError::Call(match error {
+        match error {
             // A store may quote a key when it rejects a request.
-            client::Error::Rejected(reason) => client::Error::Rejected(redacted(&reason)),
-            error => error,
-        })
+            client::Error::Rejected(rejection) => RunError::Rejected(redacted(rejection.message())),
+            error => RunError::Call(error),
+        }
     }
 }
 

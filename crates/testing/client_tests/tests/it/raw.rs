@@ -36,7 +36,7 @@ fn ttl_on_a_store_without_ttls_is_rejected() {
 
     let error = world.run(expiring.put("k", "1")).unwrap_err();
     assert!(
-        matches!(&error, Error::Rejected(text) if text.contains("ttl")),
+        matches!(&error, Error::Rejected(rejection) if rejection.message().contains("ttl")),
         "{error:?}"
     );
 }

@@ -163,7 +163,9 @@ async fn keyspaces_separate_raw_and_transactional_keys() {
     assert_eq!(client.get("k").await.unwrap().unwrap(), b"txn");
 
     let unknown = Client::connect_with(config.clone().keyspace("nowhere")).await;
-    assert!(matches!(&unknown, Err(Error::Rejected(text)) if text.contains("nowhere")));
+    assert!(
+        matches!(&unknown, Err(Error::Rejected(rejection)) if rejection.message().contains("nowhere"))
+    );
 
     let without_keyspace = Client::connect_with(config).await.unwrap();
     let result = without_keyspace

@@ -1,7 +1,7 @@
 //! Adds to the errors of `bulk` what the operator can do next, in terms of flags and commands.
 
 use anyhow::anyhow;
-use bulk::{Error, is_denied};
+use bulk::Error;
 
 use crate::flags::Target;
 
@@ -37,7 +37,7 @@ pub(super) fn after_failure_of(job: Job, error: Error) -> anyhow::Error {
 
     let outcome = match error {
         Error::Invalid(_) | Error::TargetNotEmpty => format!("the {name} has failed"),
-        _ if is_denied(&error) => match job {
+        Error::PermissionDenied(_) => match job {
             Job::Backup => "the backup has failed; with a grant on a prefix, pass --txn or --raw",
             Job::Restore => "the restore has failed; it needs the role admin",
         }

@@ -10,9 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bulk::{
-    AscendingImport, Cluster, Import, ImportOptions, ImportSummary, Order, Visit, is_denied,
-};
+use bulk::{AscendingImport, Cluster, Import, ImportOptions, ImportSummary, Order, Visit};
 use serde_json::json;
 
 use super::backup::show_totals;
@@ -46,7 +44,7 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
         Err(error @ bulk::Error::TargetNotEmpty) => {
             return Err(anyhow!(error).context(nothing_imported()));
         }
-        Err(error) if is_denied(&error) => {
+        Err(error @ bulk::Error::PermissionDenied(_)) => {
             return Err(anyhow!(error).context("an import needs the role admin"));
         }
         Err(error) => {

@@ -9,12 +9,12 @@ use std::fmt;
 use std::time::Duration;
 
 use pd_health::{Condition, Verdict};
-use security::REJECTION_WORDS;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::cluster::heartbeats;
 use crate::connect::pd_api::{NOT_FOUND, PdApi};
 use crate::connect::pd_http::{PdEndpoints, addr_of};
+use crate::connect::rejection::Cause;
 use crate::connect::status::Request;
 use crate::connect::survey::{self, PdSelf};
 use crate::flags::Target;
@@ -114,7 +114,7 @@ pub(crate) fn fetch(target: &Target) -> Report {
 /// Like [`fetch`], but fails if the caller lacks the role: that says nothing about the cluster.
 pub(crate) fn fetch_if_permitted(target: &Target) -> anyhow::Result<Report> {
     match ask(target) {
-        Err(error) if format!("{error:#}").contains(REJECTION_WORDS) => Err(error),
+        Err(error) if Cause::of(&error) == Cause::PermissionDenied => Err(error),
         Err(error) => Ok(without_pd(&error, target)),
         Ok(report) => Ok(report),
     }
@@ -206,7 +206,7 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
         Err(rejection) if rejection.code == NOT_FOUND => {
             heartbeats::judge(&PdApi::connect(target)?, target)?.into()
         }
-        Err(rejection) => anyhow::bail!("PD cannot check the cluster: {rejection}"),
+        Err(rejection) => return Err(rejection.into_error("PD cannot check the cluster")),
     };
 
     for step in &mut report.next {

@@ -19,6 +19,7 @@ use runtime::{Instant, Runtime};
 
 use crate::commands::regions::region_change::{Change, ChangeState};
 use crate::connect::pd_api::{OperatorState, PdApi, RegionInfo};
+use crate::connect::rejection::Cause;
 use crate::flags::Target;
 use crate::text::boundaries::Boundaries;
 use crate::text::output::Output;
@@ -31,16 +32,6 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(5);
 /// Maximum number of regions fetched after a split.
 const PARTS_MAX: usize = 1000;
-
-/// The rejections that PD bases on its last heartbeats. They can outlast their cause: `status`
-/// probes the stores, and so finds a restarted one healthy before the other stores report it.
-const HEARTBEAT_REJECTIONS: [&str; 5] = [
-    "is unreachable",
-    "has no leader",
-    "no live quorum",
-    "conf change is in progress",
-    "has just changed",
-];
 
 /// Paces the polling and enforces the `--wait` timeout.
 struct Poller {
@@ -105,20 +96,20 @@ pub(crate) async fn run_operator(
         let Err(error) = pd_api.create_operator(&change.operator(region_id)) else {
             break region;
         };
-        let reason = error.to_string();
+        let cause = Cause::of(&error);
 
         // PD may have started an operator of its own since the check.
-        let is_transient = if is_busy || reason.contains("has another operator") {
+        let is_transient = if is_busy || cause == Cause::RegionHasOperator {
             // The heartbeats that follow that operator need their own time.
             first_rejected_at = None;
             true
-        } else if rests_on_heartbeats(&reason) {
+        } else if cause == Cause::LastHeartbeat {
             let now = poller.runtime.clock.now();
             now - *first_rejected_at.get_or_insert(now) < GRACE
         } else {
             false
         };
-        if !is_transient || !poller.wait_for(&reason).await {
+        if !is_transient || !poller.wait_for(&error.to_string()).await {
             return Err(error);
         }
     };
@@ -149,12 +140,6 @@ pub(crate) async fn run_operator(
             bail!("{missing} after {limit}; the PD operator keeps running");
         }
     }
-}
-
-fn rests_on_heartbeats(rejection: &str) -> bool {
-    HEARTBEAT_REJECTIONS
-        .iter()
-        .any(|words| rejection.contains(words))
 }
 
 fn poll(

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::connect::pd_http::PdEndpoints;
+use crate::connect::rejection::Cause;
 use crate::connect::status::Request;
 use crate::flags::access::{AccessOp, PrefixArgs, RoleName};
 use crate::flags::{Style, Target};
@@ -21,9 +22,6 @@ const PATH: &str = "/pd/api/v1/access";
 
 /// As for a degraded cluster in `status`.
 const EXIT_UNCONFIRMED: u8 = 3;
-
-/// The body with which PD answers an unknown path.
-const NO_SUCH_ROUTE: &str = "404 page not found";
 
 /// The policy, and the servers that have not confirmed it.
 #[derive(Deserialize, Serialize)]
@@ -80,7 +78,7 @@ pub(crate) fn change(pd: &PdEndpoints, action: &str, body: &Value) -> anyhow::Re
 fn send(pd: &PdEndpoints, request: &Request<'_>, path: &str) -> anyhow::Result<PolicyStatus> {
     match pd.send(request, path)? {
         Ok(text) => serde_json::from_str(&text).context("failed to parse the response from PD"),
-        Err(rejection) if rejection.message.contains(NO_SUCH_ROUTE) => {
+        Err(rejection) if rejection.cause == Cause::NoSuchRoute => {
             bail!("this PD has no roles: upgrade all servers first")
         }
         Err(rejection) => bail!("{rejection}"),

@@ -66,11 +66,11 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
             world.client.note_failure("a watch", error.to_string());
         }
         // The snapshot of a watch is a read, and fails like any other on a corrupt SST.
-        Err(Error::Rejected(reason))
-            if reason.contains("checksum mismatch")
+        Err(Error::Rejected(rejection))
+            if rejection.message().contains("checksum mismatch")
                 && world.profile.damages.contains(&Damage::FlippedBit) =>
         {
-            world.client.note_failure("a watch", reason);
+            world.client.note_failure("a watch", rejection.to_string());
         }
         // The surviving replica may have a lock again whose commit the watch has seen.
         Err(_) if world.has_recovered_since(watcher.began) => {}

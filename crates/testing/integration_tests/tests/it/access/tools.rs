@@ -29,7 +29,7 @@ async fn rejected_transaction_writes_none_of_its_keys() {
     straddling.put("b/1", "lost").await.unwrap();
     let error = straddling.commit().await.unwrap_err();
     assert!(
-        matches!(&error, Error::Rejected(text) if text.contains(DENIED)),
+        matches!(&error, Error::Rejected(rejection) if rejection.message().contains(DENIED)),
         "{error:?}"
     );
 

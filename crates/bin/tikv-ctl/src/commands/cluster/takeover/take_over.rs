@@ -10,7 +10,7 @@ use super::own_pd::OwnPd;
 use super::tikv_pd::{Baseline, Phase, TikvPd};
 use super::verify::{Arrival, observe};
 use super::{Context, plan};
-use crate::connect::etcd::Etcd;
+use crate::connect::etcd::{Etcd, is_compacted};
 use crate::flags::cluster::TakeOverArgs;
 use crate::flags::{Style, Target};
 use crate::text::output::Output;
@@ -21,9 +21,6 @@ const INTERRUPTION_ADVICE: &str =
 
 const ADVICE: &str = "start the clients with the new addresses, and stop TiKV's PD; GC waits for \
     TiDB, and if there is none, give it to PD with DELETE /pd/api/v1/gc/collector";
-
-/// A part of etcd's error for a read at a revision that it has discarded.
-const COMPACTED: &str = "compacted";
 
 pub(crate) async fn run(
     args: &TakeOverArgs,
@@ -139,7 +136,7 @@ fn differences(tikv_pd: &TikvPd, context: &Context<'_>) -> anyhow::Result<Vec<St
     let revision = imported_revision(tikv_pd.record.copied_revision);
     let keys = match Etcd::connect(context.own)?.scan("", Some(revision)) {
         Ok((keys, _)) => keys,
-        Err(error) if format!("{error:#}").contains(COMPACTED) => {
+        Err(error) if is_compacted(&error) => {
             print_notice("the etcd keys are not compared: the import is too long ago");
             return Ok(differences);
         }
