@@ -11,7 +11,7 @@ use engine_traits::{Cf, Compression, KvEngine};
 use external_storage::{Cipher, IV_BYTES, Opener, RateLimiter, sha256};
 use kv::{Engine as _, Snapshot, SnapshotContext};
 use kvproto::brpb::{BackupRequest, BackupResponse, CompressionType, File};
-use pd_client::{GcScope, PdClient as _, set_gc_barrier};
+use pd_client::{GcScope, PdClient as _};
 use raftkv::Replica;
 use runtime::Instant;
 use txn_types::{KeyRange, TsSet, first_key_from};
@@ -361,7 +361,8 @@ impl<'a, E: KvEngine> Job<'a, E> {
         let id = format!("backup-{ts}");
         for scope in scopes {
             // Without the barrier, the check of the safe point may fail the backup.
-            if let Err(error) = set_gc_barrier(&self.store.pd, *scope, &id, ts, BARRIER_TTL).await {
+            let set = self.store.pd.set_gc_barrier(*scope, &id, ts, BARRIER_TTL);
+            if let Err(error) = set.await {
                 tracing::warn!(%error, "failed to set the GC barrier of a backup");
             }
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_version::ApiVersion;
 use futures::executor::block_on;
-use pd_client::{GcScope, PdClient as _, delete_gc_barrier, set_gc_barrier};
+use pd_client::{GcScope, PdClient as _};
 use txn_types::TimeStamp;
 
 use crate::session::Session;
@@ -44,7 +44,7 @@ impl Barrier {
     ) -> Result<()> {
         let pd = session.pd();
 
-        let set = || session.wait(set_gc_barrier(pd, self.scope, &self.id, ts, ttl));
+        let set = || session.wait(pd.set_gc_barrier(self.scope, &self.id, ts, ttl));
         let mut is_held = session.retry(set)?;
 
         // TiKV's PD lets a client move the GC safe point past the barriers.
@@ -61,6 +61,6 @@ impl Barrier {
     /// Deletes the barrier, also after the job was stopped.
     pub(crate) fn release(&self, session: &Session<'_>) {
         // After a failure the barrier expires by itself.
-        let _ = block_on(delete_gc_barrier(session.pd(), self.scope, &self.id));
+        let _ = block_on(session.pd().delete_gc_barrier(self.scope, &self.id));
     }
 }

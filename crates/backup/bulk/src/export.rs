@@ -45,22 +45,22 @@ impl Cluster {
 
         Selection::new(&session, kind, range)?.export(ts, take)
     }
-}
 
-/// Like [`Cluster::export`], for the transactional keys at a past timestamp.
-pub fn export_at<E: From<Error>>(
-    cluster: &Cluster,
-    range: &KeyRange,
-    ts: TimeStamp,
-    take: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
-) -> Result<Totals, E> {
-    let session = Session::new(cluster);
-    let selection = Selection::new(&session, KeyKind::Txn, range)?;
+    /// Like [`export`](Self::export), for the transactional keys at a past timestamp.
+    pub fn export_at<E: From<Error>>(
+        &self,
+        range: &KeyRange,
+        ts: TimeStamp,
+        take: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<Totals, E> {
+        let session = Session::new(self);
+        let selection = Selection::new(&session, KeyKind::Txn, range)?;
 
-    selection.require_no_gap_since(ts)?;
-    let totals = selection.export(ts, take)?;
-    selection.require_no_gap_since(ts)?;
-    Ok(totals)
+        selection.require_no_gap_since(ts)?;
+        let totals = selection.export(ts, take)?;
+        selection.require_no_gap_since(ts)?;
+        Ok(totals)
+    }
 }
 
 /// Fails if the records show that a range of request keys no longer has its state of `ts`.

@@ -32,7 +32,7 @@ pub use backup::{Backup, BackupOptions, Compression};
 pub use check::{Caveat, Check};
 pub use cluster::Cluster;
 pub use error::{Error, Result};
-pub use export::{export_at, require_no_gap};
+pub use export::require_no_gap;
 pub use import::{AscendingImport, Import, ImportOptions, ImportSummary, Order, ReadAgain, Visit};
 pub use keys::KeyKind;
 pub use log::schedule::tend_log;

@@ -173,7 +173,7 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn all_keyspaces(&self) -> Result<Vec<KeyspaceDefinition>> {
-        let all = self.retry(|| self.wait(pd_client::all_keyspaces(self.pd())))?;
+        let all = self.retry(|| self.wait(self.pd().all_keyspaces()))?;
         Ok(all.iter().map(KeyspaceDefinition::of).collect())
     }
 

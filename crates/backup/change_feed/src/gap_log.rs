@@ -13,7 +13,7 @@ use cluster_control::tso_pauses::TsoPauses;
 use cluster_control::{gap_records, tso_pauses};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pd_client::{PdClient, Result, RpcClient, meta_delete, meta_put, meta_scan};
+use pd_client::{PdClient, Result, RpcClient};
 use txn_types::{KeyRange, TimeStamp, hull};
 
 /// Beyond this many records, stores merge them down to half as many.
@@ -41,15 +41,15 @@ pub trait GapStore: Send + Sync {
 
 impl GapStore for RpcClient {
     fn put(&self, key: Vec<u8>, value: Vec<u8>) -> BoxFuture<'_, Result<()>> {
-        async move { meta_put(self, &key, value).await }.boxed()
+        async move { self.meta_put(&key, value).await }.boxed()
     }
 
     fn scan(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        meta_scan(self, keys).boxed()
+        self.meta_scan(keys).boxed()
     }
 
     fn delete(&self, key: Vec<u8>) -> BoxFuture<'_, Result<()>> {
-        async move { meta_delete(self, &key).await }.boxed()
+        async move { self.meta_delete(&key).await }.boxed()
     }
 }
 

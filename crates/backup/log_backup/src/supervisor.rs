@@ -18,9 +18,7 @@ use futures::future::select;
 use kvproto::brpb::StreamBackupError;
 use log_format::objects::{ChainId, Checkpoint, CheckpointForm, KEYSPACE_DIRECTORY};
 use log_format::{Error as LogError, seal_document};
-use pd_client::{
-    GcScope, PdClient as _, Result, all_keyspaces, delete_gc_barrier, meta_put, set_gc_barrier,
-};
+use pd_client::{GcScope, PdClient as _, Result};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, ShutdownTrigger, shutdown_pair};
 use txn_types::{KeyRange, TimeStamp};
@@ -195,7 +193,7 @@ impl Duty {
 
         let pd = &shared.parts.pd;
         let pause_guard = self.task.name.pause_guard(shared.store_id);
-        delete_gc_barrier(pd, gc_scope(shared), &pause_guard).await?;
+        pd.delete_gc_barrier(gc_scope(shared), &pause_guard).await?;
 
         let chain = ChainId {
             began_at: pd.get_tso(1).await?,
@@ -247,14 +245,9 @@ impl Duty {
 
         // If GC has passed the checkpoint, the subscriptions find that out.
         let id = self.task.name.store_barrier(shared.store_id);
-        set_gc_barrier(
-            &shared.parts.pd,
-            gc_scope(shared),
-            &id,
-            checkpoint.prev(),
-            BARRIER_TTL,
-        )
-        .await?;
+        let pd = &shared.parts.pd;
+        pd.set_gc_barrier(gc_scope(shared), &id, checkpoint.prev(), BARRIER_TTL)
+            .await?;
 
         self.barrier = Some((checkpoint, now));
         Ok(())
@@ -310,8 +303,7 @@ impl Duty {
         let name = &self.task.name;
 
         let guard = name.pause_guard(shared.store_id);
-        set_gc_barrier(
-            pd,
+        pd.set_gc_barrier(
             gc_scope(shared),
             &guard,
             checkpoint.prev(),
@@ -326,8 +318,9 @@ impl Duty {
         error.set_store_id(shared.store_id);
         let error = error.write_to_bytes().expect("it has no required field");
 
-        meta_put(pd, &name.last_error(shared.store_id), error).await?;
-        meta_put(pd, &name.pause(), Vec::new()).await?;
+        pd.meta_put(&name.last_error(shared.store_id), error)
+            .await?;
+        pd.meta_put(&name.pause(), Vec::new()).await?;
 
         tracing::error!(task = name.0, reason, "paused the log backup");
         Ok(())
@@ -342,7 +335,8 @@ impl Duty {
             name.store_barrier(shared.store_id),
             name.pause_guard(shared.store_id),
         ] {
-            delete_gc_barrier(&shared.parts.pd, gc_scope(shared), &id).await?;
+            let pd = &shared.parts.pd;
+            pd.delete_gc_barrier(gc_scope(shared), &id).await?;
         }
         Ok(())
     }
@@ -406,7 +400,7 @@ async fn write_checkpoint<E: KvEngine>(
     Checkpoint { ts, last_flushes }.write(storage, shared.store_id, form)?;
 
     let key = task.name.storage_checkpoint(shared.store_id);
-    Ok(meta_put(pd, &key, log_task::encode_checkpoint(ts)).await?)
+    Ok(pd.meta_put(&key, log_task::encode_checkpoint(ts)).await?)
 }
 
 /// Names the keyspaces of a log of the whole cluster, before a checkpoint offers their keys.
@@ -421,7 +415,7 @@ async fn write_keyspaces<E: KvEngine>(
     }
 
     let mut keyspaces = Vec::new();
-    for keyspace in all_keyspaces(&shared.parts.pd).await? {
+    for keyspace in shared.parts.pd.all_keyspaces().await? {
         keyspaces.push((KeyspaceDefinition::of(&keyspace), keyspace.created_at));
     }
 

@@ -5,7 +5,7 @@ use cluster_control::log_task::TaskName;
 use kvproto::brpb::{CipherInfo, CompressionType, StreamBackupTaskInfo};
 use log_format::objects::FlushId;
 use log_format::own_task;
-use pd_client::{RpcClient, meta_get, meta_put, meta_scan};
+use pd_client::RpcClient;
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -20,7 +20,7 @@ pub(crate) struct Task {
 impl Task {
     /// Returns the description of the cluster's task, if it has one.
     pub(crate) async fn find(pd: &RpcClient) -> pd_client::Result<Option<StreamBackupTaskInfo>> {
-        let Some((_, value)) = meta_scan(pd, log_task::all_tasks()).await?.pop() else {
+        let Some((_, value)) = pd.meta_scan(log_task::all_tasks()).await?.pop() else {
             return Ok(None);
         };
 
@@ -38,7 +38,7 @@ impl Task {
     ) -> pd_client::Result<Task> {
         let name = TaskName(info.get_name().to_owned());
 
-        let pairs = meta_scan(pd, name.ranges()).await?;
+        let pairs = pd.meta_scan(name.ranges()).await?;
         let ranges = pairs
             .iter()
             .map(|(key, value)| name.range_of(key, value).encoded());
@@ -48,11 +48,11 @@ impl Task {
     }
 
     pub(crate) async fn is_paused(&self, pd: &RpcClient) -> pd_client::Result<bool> {
-        Ok(meta_get(pd, &self.name.pause()).await?.is_some())
+        Ok(pd.meta_get(&self.name.pause()).await?.is_some())
     }
 
     pub(crate) async fn global_checkpoint(&self, pd: &RpcClient) -> pd_client::Result<TimeStamp> {
-        let value = meta_get(pd, &self.name.global_checkpoint()).await?;
+        let value = pd.meta_get(&self.name.global_checkpoint()).await?;
         Ok(log_task::decode_checkpoint(
             value.as_deref(),
             self.info.start_ts,
@@ -71,7 +71,7 @@ impl Task {
         }
 
         let key = own_task::chain_key(self.info.start_ts, id.chain);
-        meta_put(pd, &key, id.uuid().into_bytes()).await
+        pd.meta_put(&key, id.uuid().into_bytes()).await
     }
 
     /// Returns the last flush that each chain has recorded. It has the number 0 at first.
@@ -80,7 +80,9 @@ impl Task {
             return Ok(Vec::new());
         }
 
-        let pairs = meta_scan(pd, own_task::chain_keys(self.info.start_ts)).await?;
+        let pairs = pd
+            .meta_scan(own_task::chain_keys(self.info.start_ts))
+            .await?;
         let flushes = pairs.iter().map(|(_, value)| own_task::last_flush(value));
         Ok(flushes.flatten().collect())
     }

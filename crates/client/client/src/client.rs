@@ -30,21 +30,21 @@ struct Shared {
     lock_ttl: Duration,
 }
 
-/// Creates a client that reaches the cluster through `pd` and `stores`. Of `config` it uses only
-/// the durations.
-pub fn over_transport(
-    runtime: &Runtime,
-    pd: Arc<dyn PlacementDriver>,
-    stores: Arc<dyn Transport>,
-    keyspace_id: Option<u32>,
-    config: &Config,
-) -> Client {
-    let cluster = Cluster::new(runtime, pd, stores, config.timeout, Backoff::FOREGROUND);
-
-    Client::of(&cluster, keyspace_id, config.lock_ttl)
-}
-
 impl Client {
+    /// Creates a client that reaches the cluster through `pd` and `stores`. Of `config` it uses
+    /// only the durations.
+    pub fn over_transport(
+        runtime: &Runtime,
+        pd: Arc<dyn PlacementDriver>,
+        stores: Arc<dyn Transport>,
+        keyspace_id: Option<u32>,
+        config: &Config,
+    ) -> Client {
+        let cluster = Cluster::new(runtime, pd, stores, config.timeout, Backoff::FOREGROUND);
+
+        Client::of(&cluster, keyspace_id, config.lock_ttl)
+    }
+
     fn of(cluster: &Arc<Cluster>, keyspace_id: Option<u32>, lock_ttl: Duration) -> Client {
         let router_for = |mode| Router::new(cluster.clone(), Keyspace::new(mode, keyspace_id));
         let router = Arc::new(router_for(KeyMode::Txn));

@@ -219,38 +219,6 @@ impl LockCollector {
     }
 }
 
-/// Ends a transaction whatever its TTL, and releases its locks in all keyspaces. One that has
-/// reached its commit point is committed.
-pub async fn abort_transaction(client: &Client, start_ts: TimeStamp) -> Result<Vec<Collected>> {
-    const PAGE_LOCKS: u32 = 1024;
-
-    let Cluster {
-        runtime,
-        pd,
-        stores,
-        ..
-    } = &**client.router().cluster();
-    let mut collector = LockCollector::new(runtime, pd.clone(), stores.clone(), PAGE_LOCKS);
-    collector.resolver = collector.resolver.with_age_max(Duration::ZERO);
-
-    let mut collected = Vec::new();
-    let mut start = Vec::new();
-    loop {
-        let page = collector.scan(&start, start_ts).await?;
-
-        for group in LockGroup::all_of(page.locks) {
-            if group.lock.lock_version == start_ts.into_inner() {
-                collected.push(collector.abort_group(group).await?);
-            }
-        }
-
-        start = page.next_page.unwrap_or(page.next_region);
-        if start.is_empty() {
-            return Ok(collected);
-        }
-    }
-}
-
 /// Returns whether the response would exceed the store's memory limit, for stores that report this
 /// without a region error.
 fn is_too_large(error: &KeyError) -> bool {
@@ -271,5 +239,39 @@ fn page_of(locks: Vec<LockInfo>, limit: u32, range: KeyRange) -> LockPage {
         next_page: next_key.filter(|key| is_full && range.contains(key)),
         next_region: range.end,
         locks,
+    }
+}
+
+impl Client {
+    /// Ends a transaction whatever its TTL, and releases its locks in all keyspaces. One that has
+    /// reached its commit point is committed.
+    pub async fn abort_transaction(&self, start_ts: TimeStamp) -> Result<Vec<Collected>> {
+        const PAGE_LOCKS: u32 = 1024;
+
+        let Cluster {
+            runtime,
+            pd,
+            stores,
+            ..
+        } = &**self.router().cluster();
+        let mut collector = LockCollector::new(runtime, pd.clone(), stores.clone(), PAGE_LOCKS);
+        collector.resolver = collector.resolver.with_age_max(Duration::ZERO);
+
+        let mut collected = Vec::new();
+        let mut start = Vec::new();
+        loop {
+            let page = collector.scan(&start, start_ts).await?;
+
+            for group in LockGroup::all_of(page.locks) {
+                if group.lock.lock_version == start_ts.into_inner() {
+                    collected.push(collector.abort_group(group).await?);
+                }
+            }
+
+            start = page.next_page.unwrap_or(page.next_region);
+            if start.is_empty() {
+                return Ok(collected);
+            }
+        }
     }
 }

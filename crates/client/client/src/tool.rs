@@ -8,7 +8,7 @@ use grpcio::{Channel, Environment};
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
-use pd_client::{PdClient as _, RpcClient, all_keyspaces, have_revision};
+use pd_client::{PdClient as _, RpcClient, have_revision};
 use runtime::Runtime;
 use security::{Dial, Recipient, Security};
 use txn_types::{KeyRange, TimeStamp};
@@ -148,7 +148,7 @@ impl ToolClient {
 
     /// Returns the ids of all enabled keyspaces.
     pub async fn enabled_keyspace_ids(&self) -> Result<Vec<u32>> {
-        let keyspaces = all_keyspaces(&self.pd).await.map_err(pd_is_unavailable)?;
+        let keyspaces = self.pd.all_keyspaces().await.map_err(pd_is_unavailable)?;
 
         let enabled = keyspaces
             .iter()
@@ -301,19 +301,21 @@ pub(crate) async fn blocking_locks(
     Ok(locks)
 }
 
-/// Resolves a lock that a request of the caller's own has met. A reader passes its timestamp.
-pub async fn resolve_lock(
-    client: &Client,
-    lock: LockInfo,
-    read_ts: Option<TimeStamp>,
-) -> Result<Resolution> {
-    let remaining = client.resolver().resolve(vec![lock], read_ts).await?;
+impl Client {
+    /// Resolves a lock that a request of the caller's own has met. A reader passes its timestamp.
+    pub async fn resolve_lock(
+        &self,
+        lock: LockInfo,
+        read_ts: Option<TimeStamp>,
+    ) -> Result<Resolution> {
+        let remaining = self.resolver().resolve(vec![lock], read_ts).await?;
 
-    Ok(if !remaining.alive.is_empty() {
-        Resolution::Alive
-    } else if !remaining.pushed.is_empty() {
-        Resolution::Pushed
-    } else {
-        Resolution::Released
-    })
+        Ok(if !remaining.alive.is_empty() {
+            Resolution::Alive
+        } else if !remaining.pushed.is_empty() {
+            Resolution::Pushed
+        } else {
+            Resolution::Released
+        })
+    }
 }

@@ -6,7 +6,6 @@ use grpcio::CallOption;
 use kvproto::resource_manager::{ListResourceGroupsRequest, ResourceGroup};
 use kvproto::{keyspacepb, metapb, pdpb};
 use protobuf::Message as _;
-use txn_types::TimeStamp;
 
 use crate::connection::Connection;
 use crate::{Error, Result, RpcClient};
@@ -20,24 +19,6 @@ const KEYSPACES_PER_PAGE: u32 = 1000;
 const GLOBAL_CONFIG_PATH: &str = "/global/config/";
 
 impl RpcClient {
-    /// Keeps the GC safe point at or below `ts` for `ttl`, or removes the barrier if `ttl` is zero.
-    /// Returns `false` if GC may have passed `ts` already.
-    pub async fn set_gc_barrier(&self, id: &str, ts: TimeStamp, ttl: Duration) -> Result<bool> {
-        let mut request = pdpb::UpdateServiceGCSafePointRequest::default();
-        request.set_header(self.inner.header());
-        request.set_service_id(id.into());
-        request.set_safe_point(ts.into_inner());
-        request.set_TTL(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
-        let send = |to: &Connection, options| {
-            to.pd
-                .update_service_gc_safe_point_async_opt(&request, options)
-        };
-        let response = self
-            .inner
-            .call("UpdateServiceGCSafePoint", send, |it| it.get_header());
-        Ok(response.await?.get_min_safe_point() <= ts.into_inner())
-    }
-
     /// Splits regions at `keys`, and spreads the new regions over the stores. Both are best effort.
     pub async fn split_and_scatter(&self, keys: Vec<Vec<u8>>) -> Result<()> {
         let mut request = pdpb::SplitAndScatterRegionsRequest::default();
@@ -100,43 +81,44 @@ impl RpcClient {
             false => Ok(()),
         }
     }
-}
 
-/// Returns all keyspaces, in the order of their ids.
-pub async fn all_keyspaces(client: &RpcClient) -> Result<Vec<keyspacepb::KeyspaceMeta>> {
-    let mut request = keyspacepb::GetAllKeyspacesRequest::default();
-    request.set_header(client.inner.header());
-    request.set_limit(KEYSPACES_PER_PAGE);
+    /// Returns all keyspaces, in the order of their ids.
+    pub async fn all_keyspaces(&self) -> Result<Vec<keyspacepb::KeyspaceMeta>> {
+        let mut request = keyspacepb::GetAllKeyspacesRequest::default();
+        request.set_header(self.inner.header());
+        request.set_limit(KEYSPACES_PER_PAGE);
 
-    let mut keyspaces = Vec::new();
-    loop {
-        let send =
-            |to: &Connection, options| to.keyspace.get_all_keyspaces_async_opt(&request, options);
-        let call = client
-            .inner
-            .call("GetAllKeyspaces", send, |response| response.get_header());
-        let page = call.await?.take_keyspaces();
+        let mut keyspaces = Vec::new();
+        loop {
+            let send = |to: &Connection, options| {
+                to.keyspace.get_all_keyspaces_async_opt(&request, options)
+            };
+            let call = self
+                .inner
+                .call("GetAllKeyspaces", send, |response| response.get_header());
+            let page = call.await?.take_keyspaces();
 
-        match page.last() {
-            Some(last) => request.set_start_id(last.get_id() + 1),
-            None => return Ok(keyspaces),
+            match page.last() {
+                Some(last) => request.set_start_id(last.get_id() + 1),
+                None => return Ok(keyspaces),
+            }
+            keyspaces.extend(page);
         }
-        keyspaces.extend(page);
     }
-}
 
-/// Returns the names in PD's global configuration that start with `prefix`.
-pub async fn global_config_names(client: &RpcClient, prefix: &str) -> Result<Vec<String>> {
-    let mut request = pdpb::LoadGlobalConfigRequest::default();
-    request.set_config_path(format!("{GLOBAL_CONFIG_PATH}{prefix}"));
+    /// Returns the names in PD's global configuration that start with `prefix`.
+    pub async fn global_config_names(&self, prefix: &str) -> Result<Vec<String>> {
+        let mut request = pdpb::LoadGlobalConfigRequest::default();
+        request.set_config_path(format!("{GLOBAL_CONFIG_PATH}{prefix}"));
 
-    let send = |to: &Connection, options| to.pd.load_global_config_async_opt(&request, options);
-    let call = client.inner.call("LoadGlobalConfig", send, |_| no_header());
-    let items = call.await?.take_items();
+        let send = |to: &Connection, options| to.pd.load_global_config_async_opt(&request, options);
+        let call = self.inner.call("LoadGlobalConfig", send, |_| no_header());
+        let items = call.await?.take_items();
 
-    let paths = items.iter().map(pdpb::GlobalConfigItem::get_name);
-    let names = paths.filter_map(|path| path.strip_prefix(GLOBAL_CONFIG_PATH));
-    Ok(names.map(str::to_owned).collect())
+        let paths = items.iter().map(pdpb::GlobalConfigItem::get_name);
+        let names = paths.filter_map(|path| path.strip_prefix(GLOBAL_CONFIG_PATH));
+        Ok(names.map(str::to_owned).collect())
+    }
 }
 
 pub(crate) fn no_header() -> &'static pdpb::ResponseHeader {

@@ -12,7 +12,7 @@ use cluster_control::tso_pauses;
 use cluster_control::tso_pauses::TsoPauses;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pd_client::{PdClient as _, Result, RpcClient, meta_get};
+use pd_client::{PdClient as _, Result, RpcClient};
 use pd_group::Host as _;
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
@@ -70,7 +70,7 @@ pub async fn check_pd(
         return Ok(());
     }
 
-    let pauses = match meta_get(pd, tso_pauses::KEY).await {
+    let pauses = match pd.meta_get(tso_pauses::KEY).await {
         Err(pd_client::Error::Unimplemented { .. }) => None,
         stored => stored?.and_then(|bytes| TsoPauses::decode(&bytes)),
     };

@@ -29,7 +29,7 @@ use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
 use crate::service::{Service, Shared};
-use crate::{Assessment, PdConfig, Result, Stage, health, members, recovery};
+use crate::{PdConfig, Result, Stage, health, members, recovery};
 use pd_health::Report;
 use pd_scheduler::FileSettings;
 
@@ -264,12 +264,6 @@ impl PdInstance {
     /// Probes all stores and members, and returns the health of the cluster.
     pub async fn health(&self) -> Result<Report> {
         Ok(health::check(&self.service.shared).await?.report)
-    }
-
-    /// Returns what [`remove_failed_stores`](Self::remove_failed_stores) would do, and changes
-    /// nothing. Without `failed`, every store that does not respond counts as failed.
-    pub async fn assess_recovery(&self, failed: Option<BTreeSet<u64>>) -> Result<Assessment> {
-        recovery::assess(&self.service.shared, failed).await
     }
 
     /// Starts an unsafe recovery from the permanent loss of the `failed` stores. Acknowledged

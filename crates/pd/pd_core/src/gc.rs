@@ -201,7 +201,7 @@ impl GcState {
 impl GcState {
     /// Plans advancing both safe points as close to `target` as the barriers and `limit` allow. A
     /// lower target changes nothing. Returns the resulting GC safe point.
-    pub fn plan_update(
+    pub(crate) fn plan_update(
         &self,
         scope: u32,
         target: u64,
@@ -219,7 +219,7 @@ impl GcState {
     }
 
     /// Plans advancing `txn` as close to `target` as the barriers and `limit` allow.
-    pub fn plan_advance_txn(
+    pub(crate) fn plan_advance_txn(
         &self,
         scope: u32,
         target: u64,
@@ -299,7 +299,7 @@ impl GcState {
 
     /// Plans a service safe point update. [`GC_WORKER`] advances `txn`. Any other service sets a
     /// barrier, or deletes it with a TTL of 0 or less.
-    pub fn plan_service_update(
+    pub(crate) fn plan_service_update(
         &self,
         scope: u32,
         update: ServiceUpdate<'_>,

@@ -10,16 +10,16 @@ const WINDOW: u64 = 1000;
 
 /// A planned range of ids that is not yet marked as used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IdPlan {
+pub(crate) struct IdPlan {
     /// The last id of the range.
-    pub last: u64,
+    pub(crate) last: u64,
     /// The window's new end, which must be on disk before the range is used.
-    pub new_end: Option<u64>,
+    pub(crate) new_end: Option<u64>,
 }
 
 /// Allocates unique ids from a persisted window.
 #[derive(Debug)]
-pub struct IdAllocator {
+pub(crate) struct IdAllocator {
     /// The last id handed out.
     last: u64,
     /// The last id of the window on disk.
@@ -29,7 +29,7 @@ pub struct IdAllocator {
 impl IdAllocator {
     /// Creates the allocator at startup. `saved_end` is the window end on disk, or 0 if there is
     /// none.
-    pub fn new(saved_end: u64) -> IdAllocator {
+    pub(crate) fn new(saved_end: u64) -> IdAllocator {
         IdAllocator {
             last: saved_end,
             end: saved_end,
@@ -37,7 +37,7 @@ impl IdAllocator {
     }
 
     /// Plans a range of `count` ids; 0 counts as 1.
-    pub fn plan(&self, count: u32) -> Result<IdPlan> {
+    pub(crate) fn plan(&self, count: u32) -> Result<IdPlan> {
         let exhausted = || Error::Refused("all ids are used up".to_owned());
         let count = u64::from(count.max(1));
         let last = self.last.checked_add(count).ok_or_else(exhausted)?;
@@ -51,7 +51,7 @@ impl IdAllocator {
 
     /// Returns the end of a window that begins after `base`, or `None` if ids are already beyond
     /// it.
-    pub fn plan_raise(&self, base: u64) -> Result<Option<u64>> {
+    pub(crate) fn plan_raise(&self, base: u64) -> Result<Option<u64>> {
         if base <= self.last {
             return Ok(None);
         }
@@ -63,13 +63,13 @@ impl IdAllocator {
     }
 
     /// Records that a window ending at `end` is on disk.
-    pub fn set_end(&mut self, end: u64) {
+    pub(crate) fn set_end(&mut self, end: u64) {
         assert!(end >= self.end, "windows only grow");
         self.end = end;
     }
 
     /// Marks the ids up to `last` as allocated.
-    pub fn use_up_to(&mut self, last: u64) {
+    pub(crate) fn use_up_to(&mut self, last: u64) {
         assert!(last >= self.last && last <= self.end, "within the window");
         self.last = last;
     }

@@ -15,7 +15,7 @@ use pd_etcd::{Error, Result};
 use crate::change::Change;
 
 /// The name of the keyspace that always exists.
-pub const DEFAULT_NAME: &str = "DEFAULT";
+pub(crate) const DEFAULT_NAME: &str = "DEFAULT";
 /// The id of the default keyspace.
 pub const DEFAULT_ID: u32 = 0;
 /// The highest id of a new keyspace. Ids have 24 bits, and the last two are reserved.
@@ -37,7 +37,7 @@ const GC_OWN: &str = "keyspace_level";
 pub type ConfigChange = (String, Option<String>);
 
 /// Returns the keyspace `DEFAULT`, created at `unix_seconds`.
-pub fn default_keyspace(unix_seconds: i64) -> KeyspaceMeta {
+pub(crate) fn default_keyspace(unix_seconds: i64) -> KeyspaceMeta {
     new_keyspace(DEFAULT_ID, DEFAULT_NAME, unix_seconds)
 }
 
@@ -127,18 +127,8 @@ impl Keyspaces {
         last.unwrap_or(DEFAULT_ID) + 1
     }
 
-    /// Plans creating a keyspace with the next id.
-    pub fn plan_create(
-        &self,
-        name: &str,
-        config: Vec<(String, String)>,
-        unix_seconds: i64,
-    ) -> Result<(Vec<Change>, KeyspaceMeta)> {
-        self.plan_create_with_id(self.next_id(), name, config, unix_seconds)
-    }
-
     /// Plans creating a keyspace with an id that no other has.
-    pub fn plan_create_with_id(
+    pub fn plan_create(
         &self,
         id: u32,
         name: &str,

@@ -6,7 +6,7 @@ mod clock_lag;
 mod cluster;
 pub mod etcd_maintenance;
 pub mod gc;
-pub mod ids;
+mod ids;
 pub mod keyspaces;
 pub mod metrics;
 mod oracle;

@@ -67,7 +67,7 @@ impl RegionInfo {
     }
 
     /// Creates a region from its heartbeat.
-    pub fn from_heartbeat(mut heartbeat: RegionHeartbeatRequest) -> RegionInfo {
+    pub(crate) fn from_heartbeat(mut heartbeat: RegionHeartbeatRequest) -> RegionInfo {
         RegionInfo {
             leader: heartbeat.has_leader().then(|| heartbeat.take_leader()),
             term: heartbeat.get_term(),
@@ -267,7 +267,7 @@ impl RegionTree {
     }
 
     /// Checks a heartbeat against the known regions. The region's range must not be empty.
-    pub fn check_update(&self, new: &RegionInfo) -> std::result::Result<Acceptance, Stale> {
+    pub(crate) fn check_update(&self, new: &RegionInfo) -> std::result::Result<Acceptance, Stale> {
         let region = &new.region;
         let mut replaced = Vec::new();
         for other in self.scan(region.get_start_key(), region.get_end_key()) {
@@ -397,6 +397,11 @@ impl RegionTree {
         let mut entries = self.by_start.range::<[u8], _>((Bound::Unbounded, end));
         entries.next_back().map(|entry| entry.0.as_ref())
     }
+
+    /// Returns a counter that changes with everything that affects placement, except region sizes.
+    pub fn placement_changes(&self) -> u64 {
+        self.moves
+    }
 }
 
 fn check_ranges(ranges: &[(&[u8], &[u8])]) -> Result<()> {
@@ -435,11 +440,6 @@ fn shown(key: &[u8]) -> impl std::fmt::Display {
 /// Returns whether `key` is before a region's end key, where empty is unbounded.
 pub fn before_end(key: &[u8], end: &[u8]) -> bool {
     end.is_empty() || key < end
-}
-
-/// Returns a counter that changes with everything that affects placement, except region sizes.
-pub fn placement_changes(regions: &RegionTree) -> u64 {
-    regions.moves
 }
 
 #[cfg(test)]

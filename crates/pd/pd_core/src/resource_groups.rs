@@ -90,12 +90,6 @@ pub enum Put {
     Modify,
 }
 
-/// Returns whether a group has a resource limit.
-pub fn has_limit(group: &ResourceGroup) -> bool {
-    let settings = group.get_r_u_settings().get_r_u().get_settings();
-    settings.get_fill_rate() < UNLIMITED
-}
-
 /// Returns the groups of a keyspace, ordered by name.
 pub fn list(etcd: &EtcdState, keyspace_id: u32) -> Result<Vec<ResourceGroup>> {
     let mut range = RangeRequest::default();

@@ -18,7 +18,7 @@ use crate::gc::{GcState, Moment};
 use crate::ids::IdAllocator;
 use crate::keyspaces::{Keyspaces, default_keyspace};
 use crate::regions::{Coverage, RegionInfo, RegionTree, before_end};
-use crate::stores::{Stores, find_store, is_removed};
+use crate::stores::{Stores, is_removed};
 use crate::version;
 
 /// Replicas that a region gets by default.
@@ -212,7 +212,7 @@ impl PdState {
     }
 
     /// Plans marking a store as tombstone immediately. Fails if the store has a replica.
-    pub fn plan_remove_store(&self, store_id: u64) -> Result<Vec<Change>> {
+    fn plan_remove_store(&self, store_id: u64) -> Result<Vec<Change>> {
         self.check_bootstrapped()?;
         self.check_regions_loaded()?;
         self.stores.check_alive(store_id)?;
@@ -373,10 +373,63 @@ impl PdState {
             Change::KeyspacePut(meta) => self.keyspaces.put(*meta),
         }
     }
+
+    /// Plans removing a store: immediately if it has no replicas, otherwise after they have moved.
+    /// Moving them requires as many other stores as its regions have replicas.
+    pub fn plan_leave_store(&self, store_id: u64) -> Result<Vec<Change>> {
+        let others = self.stores.iter().map(|info| &info.store).filter(|other| {
+            other.get_id() != store_id && other.get_state() == StoreState::Up && !is_removed(other)
+        });
+        // A replica that is moving to another store has no vote yet, and needs no store of its
+        // own.
+        let voters = |info: &RegionInfo| {
+            let peers = info.region.get_peers().iter();
+            let voting = [PeerRole::Voter, PeerRole::IncomingVoter];
+            peers
+                .filter(|peer| voting.contains(&peer.get_role()))
+                .count()
+        };
+        self.check_regions_loaded()?;
+        let (others, needed) = (others.count(), self.regions_on(store_id));
+        match needed.map(voters).max() {
+            Some(needed) if others >= needed => self.stores.plan_leave(store_id),
+            Some(needed) if others > 0 => Err(Error::Refused(format!(
+                "store {store_id} cannot be removed: its regions need {needed} other stores, and {others} are up"
+            ))),
+            _ => self.plan_remove_store(store_id),
+        }
+    }
+
+    /// Plans marking an empty offline store as tombstone. Returns no changes unless the store is
+    /// certainly empty: while some keys are in no known region, their replicas may be on any store.
+    pub fn plan_bury_store(&self, store_id: u64) -> Result<Vec<Change>> {
+        let info = self.stores.find(store_id)?;
+        let leaves = info.store.get_state() == StoreState::Offline && !is_removed(&info.store);
+        let all: (&[u8], &[u8]) = (b"", b"");
+        let known = self
+            .regions
+            .scan_ranges([all].into_iter(), usize::MAX, Coverage::Whole);
+        self.check_regions_loaded()?;
+        if !leaves || known.is_err() || self.regions_on(store_id).next().is_some() {
+            return Ok(Vec::new());
+        }
+        tracing::info!(store_id, "store is empty and removed");
+        self.stores.plan_remove(store_id)
+    }
+
+    /// Returns whether a heartbeat would be accepted and change nothing, like that of a hibernated
+    /// region.
+    pub fn knows_already(&self, heartbeat: &RegionHeartbeatRequest) -> bool {
+        let planned = self.plan_region_heartbeat(heartbeat.clone());
+        let Ok([Change::RegionSeen(info)]) = planned.as_deref() else {
+            return false;
+        };
+        self.regions.get(info.region.get_id()) == Some(info.as_ref())
+    }
 }
 
 /// Checks that a region is valid enough to be recorded or split.
-pub fn check_reported_region(region: &Region) -> Result<()> {
+pub(crate) fn check_reported_region(region: &Region) -> Result<()> {
     let region_id = region.get_id();
     if region_id == 0 {
         return Err(Error::Refused("region id must not be 0".to_owned()));
@@ -393,7 +446,7 @@ pub fn check_reported_region(region: &Region) -> Result<()> {
 }
 
 /// Checks that the regions of a finished split are in key order, without gaps.
-pub fn check_split_regions(regions: &[Region]) -> Result<()> {
+pub(crate) fn check_split_regions(regions: &[Region]) -> Result<()> {
     if regions.len() < 2 {
         return Err(Error::Refused(
             "a split makes at least two regions".to_owned(),
@@ -436,59 +489,6 @@ fn check_first_region(store: &Store, region: &Region) -> Result<()> {
         [_] => Ok(()),
         peers => reject(&format!("one peer is needed, got {}", peers.len())),
     }
-}
-
-/// Plans removing a store: immediately if it has no replicas, otherwise after they have moved.
-/// Moving them requires as many other stores as its regions have replicas.
-pub fn plan_leave_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
-    let others = state.stores.iter().map(|info| &info.store).filter(|other| {
-        other.get_id() != store_id && other.get_state() == StoreState::Up && !is_removed(other)
-    });
-    // A replica that is moving to another store has no vote yet, and needs no store of its
-    // own.
-    let voters = |info: &RegionInfo| {
-        let peers = info.region.get_peers().iter();
-        let voting = [PeerRole::Voter, PeerRole::IncomingVoter];
-        peers
-            .filter(|peer| voting.contains(&peer.get_role()))
-            .count()
-    };
-    state.check_regions_loaded()?;
-    let (others, needed) = (others.count(), state.regions_on(store_id));
-    match needed.map(voters).max() {
-        Some(needed) if others >= needed => state.stores.plan_leave(store_id),
-        Some(needed) if others > 0 => Err(Error::Refused(format!(
-            "store {store_id} cannot be removed: its regions need {needed} other stores, and {others} are up"
-        ))),
-        _ => state.plan_remove_store(store_id),
-    }
-}
-
-/// Plans marking an empty offline store as tombstone. Returns no changes unless the store is
-/// certainly empty: while some keys are in no known region, their replicas may be on any store.
-pub fn plan_bury_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
-    let info = find_store(&state.stores, store_id)?;
-    let leaves = info.store.get_state() == StoreState::Offline && !is_removed(&info.store);
-    let all: (&[u8], &[u8]) = (b"", b"");
-    let known = state
-        .regions
-        .scan_ranges([all].into_iter(), usize::MAX, Coverage::Whole);
-    state.check_regions_loaded()?;
-    if !leaves || known.is_err() || state.regions_on(store_id).next().is_some() {
-        return Ok(Vec::new());
-    }
-    tracing::info!(store_id, "store is empty and removed");
-    state.stores.plan_remove(store_id)
-}
-
-/// Returns whether a heartbeat would be accepted and change nothing, like that of a hibernated
-/// region.
-pub fn knows_already(state: &PdState, heartbeat: &RegionHeartbeatRequest) -> bool {
-    let planned = state.plan_region_heartbeat(heartbeat.clone());
-    let Ok([Change::RegionSeen(info)]) = planned.as_deref() else {
-        return false;
-    };
-    state.regions.get(info.region.get_id()) == Some(info.as_ref())
 }
 
 #[cfg(test)]

@@ -294,7 +294,7 @@ impl Stores {
     }
 
     /// Plans handling a store heartbeat. `regions` is the number of regions in the cluster.
-    pub fn plan_heartbeat(
+    pub(crate) fn plan_heartbeat(
         &self,
         stats: StoreStats,
         regions: usize,
@@ -368,6 +368,29 @@ impl Stores {
     pub(crate) fn set_cluster_version(&mut self, version: Version) {
         self.cluster_version = Some(version);
     }
+
+    /// Returns the store with this id, or fails if there is none.
+    pub fn find(&self, store_id: u64) -> Result<&StoreInfo> {
+        let missing = || Error::EntryNotFound(format!("store {store_id} not found"));
+        let found = self.get(store_id).filter(|it| !is_purged(&it.store));
+        found.ok_or_else(missing)
+    }
+
+    /// Plans cancelling the removal of a store.
+    pub fn plan_up(&self, store_id: u64) -> Result<Vec<Change>> {
+        let mut store = self.check_alive(store_id)?.store.clone();
+        if store.get_state() == StoreState::Up {
+            return Ok(Vec::new());
+        }
+        if store.get_physically_destroyed() {
+            return Err(Error::Refused(format!(
+                "store {store_id} was declared destroyed; start its server with an empty data directory"
+            )));
+        }
+        store.set_state(StoreState::Up);
+        store.set_node_state(NodeState::Serving);
+        Ok(vec![Change::StorePut(Box::new(store))])
+    }
 }
 
 /// Returns whether a store has been removed permanently.
@@ -411,29 +434,6 @@ fn merged_labels(mut labels: Vec<StoreLabel>, more: Vec<StoreLabel>) -> Vec<Stor
         }
     }
     labels
-}
-
-/// Returns the store with this id, or fails if there is none.
-pub fn find_store(stores: &Stores, store_id: u64) -> Result<&StoreInfo> {
-    let missing = || Error::EntryNotFound(format!("store {store_id} not found"));
-    let found = stores.get(store_id).filter(|it| !is_purged(&it.store));
-    found.ok_or_else(missing)
-}
-
-/// Plans cancelling the removal of a store.
-pub fn plan_store_up(stores: &Stores, store_id: u64) -> Result<Vec<Change>> {
-    let mut store = stores.check_alive(store_id)?.store.clone();
-    if store.get_state() == StoreState::Up {
-        return Ok(Vec::new());
-    }
-    if store.get_physically_destroyed() {
-        return Err(Error::Refused(format!(
-            "store {store_id} was declared destroyed; start its server with an empty data directory"
-        )));
-    }
-    store.set_state(StoreState::Up);
-    store.set_node_state(NodeState::Serving);
-    Ok(vec![Change::StorePut(Box::new(store))])
 }
 
 #[cfg(test)]

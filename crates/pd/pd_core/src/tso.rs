@@ -20,9 +20,9 @@ use fail::fail_point;
 use kvproto::pdpb;
 
 /// The exclusive upper bound of the logical counter.
-pub const LOGICAL_END: u64 = 1 << 18;
+pub(crate) const LOGICAL_END: u64 = 1 << 18;
 /// The interval between ticks.
-pub const TICK_MS: u64 = 50;
+pub(crate) const TICK_MS: u64 = 50;
 /// How far ahead of the physical part a new bound is set.
 pub(crate) const BOUND_AHEAD_MS: u64 = 5_000;
 /// The minimum window that a start reserves. A start computes its bound from the clock: if it used
@@ -57,7 +57,7 @@ impl Timestamp {
     }
 
     /// Splits a composed timestamp into its parts.
-    pub fn from_u64(number: u64) -> Timestamp {
+    pub(crate) fn from_u64(number: u64) -> Timestamp {
         Timestamp {
             physical: number >> 18,
             logical: number & (LOGICAL_END - 1),
@@ -79,15 +79,15 @@ impl Timestamp {
 /// A bound that has to be on disk before `next` may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "the TSO cannot advance until the bound is written"]
-pub struct BoundWrite {
+pub(crate) struct BoundWrite {
     /// The bound to persist.
-    pub bound: u64,
+    pub(crate) bound: u64,
     next: u64,
 }
 
 /// The outcome of an allocation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Allocation {
+pub(crate) enum Allocation {
     /// The last timestamp of the allocated range.
     Granted(Timestamp),
     /// The logical counter is exhausted and the bound allows no later millisecond. Retry after a
@@ -101,7 +101,7 @@ pub enum Allocation {
 
 /// The TSO state machine.
 #[derive(Debug)]
-pub struct Tso {
+pub(crate) struct Tso {
     /// 0 until the first bound of this run is on disk.
     physical: u64,
     logical: u64,
@@ -114,7 +114,7 @@ pub struct Tso {
 impl Tso {
     /// Creates the TSO before its first write. `saved_bound` is the bound on disk, or 0 if there is
     /// none.
-    pub fn new(saved_bound: u64) -> Tso {
+    pub(crate) fn new(saved_bound: u64) -> Tso {
         Tso {
             physical: 0,
             logical: 0,
@@ -125,7 +125,7 @@ impl Tso {
 
     /// Returns the bound to persist before the first timestamp, or `None` if the physical range is
     /// exhausted, which only a corrupt bound can cause.
-    pub fn start(&self, now_ms: u64) -> Option<BoundWrite> {
+    pub(crate) fn start(&self, now_ms: u64) -> Option<BoundWrite> {
         let now_ms = now_ms.min(PHYSICAL_MAX);
         let next = now_ms.max(self.bound + GUARD_MS);
         (next <= PHYSICAL_MAX + BOUND_AHEAD_MS).then_some(BoundWrite {
@@ -136,7 +136,7 @@ impl Tso {
 
     /// Follows the clock. If the bound is too close, changes nothing and returns the bound to
     /// persist first.
-    pub fn tick(&mut self, now_ms: u64) -> Option<BoundWrite> {
+    pub(crate) fn tick(&mut self, now_ms: u64) -> Option<BoundWrite> {
         self.used_ms = 0;
         if self.physical == 0 {
             return self.start(now_ms);
@@ -196,7 +196,7 @@ impl Tso {
 
     /// Returns the bound to persist before timestamps continue above `target`, or `None` if the
     /// current bound suffices.
-    pub fn plan_reset(&self, target: Timestamp) -> Option<BoundWrite> {
+    pub(crate) fn plan_reset(&self, target: Timestamp) -> Option<BoundWrite> {
         let next = target.physical + 1;
         (!self.may_use(next)).then_some(BoundWrite {
             bound: next + BOUND_AHEAD_MS,
@@ -205,14 +205,14 @@ impl Tso {
     }
 
     /// Advances above `target`, whose bound must be on disk.
-    pub fn reset(&mut self, target: Timestamp) {
+    pub(crate) fn reset(&mut self, target: Timestamp) {
         if target >= self.current() {
             self.advance(target.physical + 1);
         }
     }
 
     /// Applies a bound that is now on disk.
-    pub fn persisted(&mut self, write: BoundWrite) {
+    pub(crate) fn persisted(&mut self, write: BoundWrite) {
         assert!(write.bound > self.bound, "bounds only grow");
         self.bound = write.bound;
         // Requests may have pushed the physical part this far in the meantime.
@@ -222,7 +222,7 @@ impl Tso {
     }
 
     /// Allocates `count` timestamps, at least 1.
-    pub fn allocate(&mut self, count: u32) -> Allocation {
+    pub(crate) fn allocate(&mut self, count: u32) -> Allocation {
         let count = u64::from(count);
         if count >= LOGICAL_END {
             return Allocation::TooMany;
@@ -245,7 +245,7 @@ impl Tso {
 
     /// Allocates one range per count, in order, and appends the last timestamp of each to
     /// `granted`. Stops at the first count that fails, and returns the reason.
-    pub fn allocate_each(
+    pub(crate) fn allocate_each(
         &mut self,
         counts: &[u32],
         granted: &mut Vec<Timestamp>,
@@ -278,7 +278,7 @@ impl Tso {
     }
 
     /// Returns the highest timestamp allocated since the start.
-    pub fn current(&self) -> Timestamp {
+    pub(crate) fn current(&self) -> Timestamp {
         Timestamp {
             physical: self.physical,
             logical: self.logical,

@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<Version> {
 }
 
 /// Returns whether a store of this version may join: it is newer, or of the same minor release.
-pub fn is_compatible(cluster: &Version, store: &Version) -> bool {
+pub(crate) fn is_compatible(cluster: &Version, store: &Version) -> bool {
     store > cluster || (store.major, store.minor) == (cluster.major, cluster.minor)
 }
 

@@ -201,7 +201,7 @@ impl<E: KvEngine> Member<E> {
 
     /// Returns a receiver that follows the changes of [`active_pd`](Self::active_pd).
     #[must_use]
-    pub fn watch_active_pd(&self) -> watch::Receiver<Option<Arc<PdInstance>>> {
+    pub(crate) fn watch_active_pd(&self) -> watch::Receiver<Option<Arc<PdInstance>>> {
         self.instance.clone()
     }
 

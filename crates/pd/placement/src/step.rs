@@ -133,7 +133,7 @@ impl Step {
 
     /// Returns by how much the step increases the region's `conf_ver`. The increase for leaving a
     /// joint state is counted for the step that enters it.
-    pub fn conf_changes(&self) -> u64 {
+    pub(crate) fn conf_changes(&self) -> u64 {
         match self {
             Step::AddLearner(_)
             | Step::Promote(_)
@@ -164,7 +164,7 @@ impl Step {
     }
 
     /// Returns the interval after which the step is resent. Fast steps are resent sooner.
-    pub fn repeat_after(&self) -> Duration {
+    pub(crate) fn repeat_after(&self) -> Duration {
         match self {
             Step::AddLearner(_) | Step::RemovePeer(_) | Step::Split(_) => Duration::from_secs(5),
             _ => Duration::from_secs(2),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ::client::{
     CallError, Config, Error, GcBarrier, PlacementDriver, Request, Resolution, Response,
-    Transaction, TransactionOptions, Transport, WatchHeaders, over_transport, resolve_lock,
+    Transaction, TransactionOptions, Transport, WatchHeaders,
 };
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{BoxFuture, ready};
@@ -70,7 +70,7 @@ impl Application {
 
         Application {
             cluster: cluster.clone(),
-            client: over_transport(&cluster.runtime, pd, stores, None, &config),
+            client: ::client::Client::over_transport(&cluster.runtime, pd, stores, None, &config),
             process,
         }
     }
@@ -123,7 +123,7 @@ impl Application {
         // GC must spare the records that hold the transaction's status.
         let _guard = self.cluster.pd.keep(lock.get_lock_version().into());
 
-        match resolve_lock(&self.client, lock.clone(), None).await {
+        match self.client.resolve_lock(lock.clone(), None).await {
             Ok(Resolution::Released) => return true,
             Ok(Resolution::Alive | Resolution::Pushed) | Err(Error::Unavailable(_)) => {}
             // A flashback removes the locks of a transaction, whatever its outcome.

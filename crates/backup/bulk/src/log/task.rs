@@ -10,7 +10,7 @@ use grpcio::{CallOption, RpcStatusCode};
 use kvproto::brpb::{CompressionType, StreamBackupError, StreamBackupTaskInfo};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
 use log_format::{objects, own_task};
-use pd_client::{PdClient as _, meta_delete, meta_get, meta_put, meta_scan};
+use pd_client::PdClient as _;
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -76,19 +76,19 @@ pub(crate) struct Task<'s, 'a> {
 
 impl Session<'_> {
     pub(super) fn meta_get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.retry(|| self.wait(meta_get(self.pd(), key)))
+        self.retry(|| self.wait(self.pd().meta_get(key)))
     }
 
     pub(crate) fn meta_scan(&self, keys: &KeyRange) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        self.retry(|| self.wait(meta_scan(self.pd(), keys.clone())))
+        self.retry(|| self.wait(self.pd().meta_scan(keys.clone())))
     }
 
     pub(super) fn meta_put(&self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.retry(|| self.wait(meta_put(self.pd(), key, value.to_vec())))
+        self.retry(|| self.wait(self.pd().meta_put(key, value.to_vec())))
     }
 
     pub(super) fn meta_delete(&self, key: &[u8]) -> Result<()> {
-        self.retry(|| self.wait(meta_delete(self.pd(), key)))
+        self.retry(|| self.wait(self.pd().meta_delete(key)))
     }
 
     pub(super) fn meta_delete_all(&self, keys: &KeyRange) -> Result<()> {
@@ -130,7 +130,7 @@ impl Session<'_> {
         let result = change();
 
         // This also runs after Ctrl-C. After a failure the lock expires by itself.
-        let _ = futures::executor::block_on(meta_delete(self.pd(), &own_key));
+        let _ = futures::executor::block_on(self.pd().meta_delete(&own_key));
         result
     }
 

@@ -5,7 +5,6 @@
 //! that range.
 
 use cluster_control::RESTORE_PREFIX;
-use pd_client::global_config_names;
 use serde::{Deserialize, Serialize};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -108,7 +107,7 @@ impl Record {
 }
 
 fn all_ids(session: &Session<'_>) -> Result<Vec<String>> {
-    session.retry(|| session.wait(global_config_names(session.pd(), RESTORE_PREFIX)))
+    session.retry(|| session.wait(session.pd().global_config_names(RESTORE_PREFIX)))
 }
 
 /// Fails if a restore of other backups has claimed any of these keys.

@@ -16,7 +16,6 @@ pub(crate) use self::pd::keyspace_id;
 use self::pd::{GrpcPd, OwnedRuntime};
 use self::stores::GrpcStores;
 pub use self::stores::call_unary;
-use crate::client::over_transport;
 use crate::tool::ToolClient;
 use crate::{Client, Config, Error, Result};
 
@@ -94,7 +93,7 @@ fn assemble(
     let pd = GrpcPd::new(pd_client.clone(), owned_runtime);
 
     ToolClient {
-        client: over_transport(&runtime, Arc::new(pd), Arc::new(stores), None, &config),
+        client: Client::over_transport(&runtime, Arc::new(pd), Arc::new(stores), None, &config),
         pd: pd_client,
         env,
         security,

@@ -3,10 +3,7 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
-use pd_client::{
-    GcScope, PdClient as _, RegionWithLeader, RpcCause, RpcClient, delete_gc_barrier, meta_scan,
-    set_gc_barrier,
-};
+use pd_client::{GcScope, PdClient as _, RegionWithLeader, RpcCause, RpcClient};
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -115,7 +112,7 @@ impl PlacementDriver for GrpcPd {
     fn scan_metadata(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>, CallError>> {
         let client = self.client.clone();
 
-        let pairs = self.detached(async move { meta_scan(&client, keys).await }.boxed());
+        let pairs = self.detached(async move { client.meta_scan(keys).await }.boxed());
         pairs.map(|result| result.map_err(call_error)).boxed()
     }
 
@@ -137,11 +134,15 @@ async fn update_barrier(
         .map_or(GcScope::Common, GcScope::Keyspace);
 
     if barrier.ttl.is_zero() {
-        return delete_gc_barrier(&client, scope, &barrier.id)
+        return client
+            .delete_gc_barrier(scope, &barrier.id)
             .await
             .map(|()| None);
     }
-    if set_gc_barrier(&client, scope, &barrier.id, barrier.ts, barrier.ttl).await? {
+    if client
+        .set_gc_barrier(scope, &barrier.id, barrier.ts, barrier.ttl)
+        .await?
+    {
         return Ok(None);
     }
 

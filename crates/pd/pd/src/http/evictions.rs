@@ -5,7 +5,6 @@
 
 use axum::extract::{Path, Query, State};
 use pd_core::state::PdState;
-use pd_core::stores::find_store;
 use pd_scheduler::evictions::{Evictions, NAME};
 use serde_json::{Map, Value, json};
 
@@ -50,7 +49,7 @@ pub(super) async fn begin(http: &Http, body: &Map<String, Value>, ttl: &Ttl) -> 
     let until = (seconds > 0).then(|| http.unix_seconds().saturating_add(seconds));
 
     change(http, move |state, evictions| {
-        find_store(state.stores(), store_id)?;
+        state.stores().find(store_id)?;
         state.stores().check_alive(store_id)?;
         evictions.begin(store_id, until);
         Ok(())

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, Query, State};
 use pd_core::state::PdState;
-use pd_core::stores::find_store;
 use pd_scheduler::evictions::NAME as EVICT_LEADER;
 use pd_scheduler::schedulers::{GRANT_LEADER, Schedulers};
 use pd_scheduler::{Error, Result};
@@ -166,7 +165,7 @@ async fn grant_to(http: &Http, body: &Map<String, Value>) -> HttpResult<()> {
     let store_id = store_id.ok_or_else(|| bad_request("missing store id"))?;
 
     change(http, move |state, schedulers| {
-        find_store(state.stores(), store_id)?;
+        state.stores().find(store_id)?;
         state.stores().check_alive(store_id)?;
         schedulers.grant(store_id);
         Ok(())

@@ -6,7 +6,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use kvproto::metapb::Store;
 use pd_core::state::PdState;
-use pd_core::stores::{find_store, is_removed};
+use pd_core::stores::is_removed;
 use pd_scheduler::store_settings::{Limit, StoreSettings, Weight};
 use serde::Deserialize;
 use serde_json::{Map, Number, Value, json};
@@ -52,7 +52,7 @@ pub(super) async fn set_weight(
         region: weight("region")?,
     };
     change(&http, move |state, settings| {
-        find_store(state.stores(), id)?;
+        state.stores().find(id)?;
         settings.set_weight(id, weight);
         Ok(())
     })
@@ -142,7 +142,7 @@ pub(super) async fn set_limit(
     let wanted = Wanted::parse(&body, &ttl)?;
     let response = wanted.response("The store's limit is updated.");
     change(&http, move |state, settings| {
-        find_store(state.stores(), id)?;
+        state.stores().find(id)?;
         if !wanted.passing {
             wanted.apply(settings.limit_mut(id));
         }

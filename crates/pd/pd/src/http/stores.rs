@@ -9,9 +9,7 @@ use kvproto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use pd_core::change::Change;
 use pd_core::regions::RegionTree;
 use pd_core::state::PdState;
-use pd_core::stores::{
-    Condition, StoreInfo, Stores, find_store, is_purged, is_removed, plan_store_up,
-};
+use pd_core::stores::{Condition, StoreInfo, Stores, is_purged, is_removed};
 use pd_scheduler::placement_settings;
 use pd_scheduler::store_settings::{StoreSettings, Weight};
 use serde::Deserialize;
@@ -378,7 +376,7 @@ pub(super) async fn remove(
         true => http.service.declare_destroyed(id).await?,
         false => http.service.decommission(id).await?,
     }
-    let is_gone = |state: &PdState| Ok(is_removed(&find_store(state.stores(), id)?.store));
+    let is_gone = |state: &PdState| Ok(is_removed(&state.stores().find(id)?.store));
     Ok(Json(if http.read(is_gone).await? {
         "The store is set as Tombstone."
     } else {
@@ -400,7 +398,7 @@ pub(super) async fn set_state(
 ) -> HttpResult<Json<&'static str>> {
     let id: u64 = number("store", &id)?;
     match state.to_ascii_lowercase().as_str() {
-        "up" => change(&http, id, |state, id| plan_store_up(state.stores(), id)).await?,
+        "up" => change(&http, id, |state, id| state.stores().plan_up(id)).await?,
         "offline" => http.service.decommission(id).await?,
         _ => return Err(bad_request(format!("invalid state {state}"))),
     }
@@ -415,7 +413,7 @@ async fn change(
 ) -> HttpResult<()> {
     let plan = move |state: &PdState| {
         state.check_bootstrapped()?;
-        find_store(state.stores(), id)?;
+        state.stores().find(id)?;
         Ok((plan(state, id)?, ()))
     };
     Ok(http.shared().cluster.mutate(plan).await?)
@@ -428,7 +426,7 @@ pub(super) async fn one(
     let id: u64 = number("store", &id)?;
     let (cluster_id, now) = (http.shared().cluster_id, http.service.unix_nanos());
     let look = |state: &PdState| {
-        let info = find_store(state.stores(), id)?;
+        let info = state.stores().find(id)?;
         let weight = StoreSettings::stored(state.etcd(), cluster_id)?.weight(id);
         Ok(store_json(info, load_of(state.regions(), id), &weight, now))
     };

@@ -44,20 +44,20 @@ const ELECTION_MAX: Duration = Duration::from_secs(15);
 /// What a recovery would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Assessment {
+pub(crate) struct Assessment {
     /// The stores that would be removed, with their addresses if PD knows them.
-    pub failed_stores: BTreeMap<u64, String>,
+    pub(crate) failed_stores: BTreeMap<u64, String>,
     /// The stores that remain.
-    pub surviving_stores: BTreeSet<u64>,
+    pub(crate) surviving_stores: BTreeSet<u64>,
     /// The number of regions that would continue from one replica, which may lack writes.
-    pub lost_regions: usize,
+    pub(crate) lost_regions: usize,
     /// The number of those whose only replica is corrupt.
-    pub corrupt_regions: usize,
+    pub(crate) corrupt_regions: usize,
     /// The key ranges, in hexadecimal, that have no replica and would become empty.
-    pub empty_ranges: Vec<(String, String)>,
+    pub(crate) empty_ranges: Vec<(String, String)>,
     /// The surviving stores on which it would destroy the last copy of writes that a region has
     /// lost earlier.
-    pub stores_with_lost_writes: BTreeSet<u64>,
+    pub(crate) stores_with_lost_writes: BTreeSet<u64>,
 }
 
 /// One stage of a recovery, in the format of PD's progress report.

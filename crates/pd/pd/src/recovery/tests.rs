@@ -76,7 +76,7 @@ fn store_that_responds_with_an_error_does_not_count_as_failed() {
     let error = CallError::Rejected("the disk is full".to_owned());
     pd.set_store_control(Arc::new(FakeStores { error }));
 
-    let result = stepper.block_on(pd.assess_recovery(None));
+    let result = stepper.block_on(super::assess(&pd.service.shared, None));
     assert!(
         matches!(&result, Err(Error::Refused(reason)) if reason.contains("cannot report")),
         "{result:?}"
@@ -113,7 +113,7 @@ fn restarted_pd_waits_for_the_next_heartbeat_of_an_unreachable_store() {
         pd.store_heartbeat(stats).await.unwrap();
     };
 
-    let (result, ()) = stepper.block_on(join(pd.assess_recovery(None), heartbeat));
+    let (result, ()) = stepper.block_on(join(super::assess(&pd.service.shared, None), heartbeat));
     assert!(
         matches!(&result, Err(Error::Refused(reason)) if reason.contains("sends heartbeats")),
         "{result:?}"

@@ -6,8 +6,8 @@
 use cluster_control::extension::{Extension as _, StoreProfile};
 use kvproto::metapb::StoreState;
 use pd_core::change::Change;
-use pd_core::state::{PdState, plan_leave_store};
-use pd_core::stores::{find_store, is_removed};
+use pd_core::state::PdState;
+use pd_core::stores::is_removed;
 
 use super::Service;
 use crate::members::host_stores;
@@ -20,8 +20,8 @@ impl Service {
         let is_last_member = is_host && self.shared.members()?.len() == 1;
         let plan = move |state: &PdState| {
             state.check_bootstrapped()?;
-            find_store(state.stores(), store_id)?;
-            let changes = plan_leave_store(state, store_id)?;
+            state.stores().find(store_id)?;
+            let changes = state.plan_leave_store(store_id)?;
             if is_last_member && !has_other_host(state, store_id) {
                 return Err(Error::Refused(format!(
                     "store {store_id} cannot be removed: its server runs the only PD member; first add a server with --join"
@@ -39,7 +39,7 @@ impl Service {
     pub(crate) async fn declare_destroyed(&self, store_id: u64) -> Result<()> {
         let plan = move |state: &PdState| {
             state.check_bootstrapped()?;
-            find_store(state.stores(), store_id)?;
+            state.stores().find(store_id)?;
             Ok((state.stores().plan_destroy(store_id)?, ()))
         };
         self.shared.cluster.mutate(plan).await?;

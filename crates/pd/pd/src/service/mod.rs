@@ -40,7 +40,7 @@ use crate::{Error, Result};
 
 /// Implements every gRPC service of PD. Cheap to clone.
 #[derive(Clone)]
-pub struct Service {
+pub(crate) struct Service {
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -97,7 +97,7 @@ impl Service {
     }
 
     /// Returns the cluster id, which is never 0.
-    pub fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         self.shared.cluster_id
     }
 }

@@ -57,7 +57,7 @@ impl Service {
             while ids_with_data.contains(&id) {
                 id += 1;
             }
-            keyspaces.plan_create_with_id(id, &name, config, unix_seconds)
+            keyspaces.plan_create(id, &name, config, unix_seconds)
         };
 
         let created = self.shared.cluster.mutate(plan).await?;

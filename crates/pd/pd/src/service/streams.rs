@@ -14,7 +14,6 @@ use kvproto::pdpb::{
     ErrorType, QueryRegionRequest, QueryRegionResponse, RegionHeartbeatRequest,
     RegionHeartbeatResponse, ReportBucketsRequest, ReportBucketsResponse, TsoRequest, TsoResponse,
 };
-use pd_core::state::knows_already;
 use pd_core::stores::is_removed;
 use pd_core::tso::Timestamp;
 use pd_scheduler::HeartbeatStream;
@@ -294,7 +293,7 @@ async fn record(
 /// thread.
 async fn remember(service: &Service, report: RegionHeartbeatRequest) -> crate::Result<()> {
     let (cluster, stop) = (&service.shared.cluster, &service.shared.stop);
-    if !stop.is_triggered() && cluster.read(|state| knows_already(state, &report)) {
+    if !stop.is_triggered() && cluster.read(|state| state.knows_already(&report)) {
         return Ok(());
     }
     let bytes = usize::try_from(report.compute_size()).unwrap_or(usize::MAX);

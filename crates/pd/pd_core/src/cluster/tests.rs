@@ -219,7 +219,7 @@ fn pd_serves_before_all_regions_are_loaded() {
     world.cluster.read(|state| {
         assert_eq!(state.regions().len(), REGIONS_AT_START);
         assert!(state.stores().get(7).is_some());
-        assert_eq!(crate::state::plan_bury_store(state, 7), Err(Error::Busy));
+        assert_eq!(state.plan_bury_store(7), Err(Error::Busy));
     });
     // Reports of a region that replaces an unloaded one, and of one that an unloaded one replaces.
     let (newer, older) = (count + 1, count + 2);

@@ -20,7 +20,9 @@ fn with_default() -> Keyspaces {
 }
 
 fn create(keyspaces: &mut Keyspaces, name: &str) -> u32 {
-    let (changes, meta) = keyspaces.plan_create(name, Vec::new(), 5).unwrap();
+    let (changes, meta) = keyspaces
+        .plan_create(keyspaces.next_id(), name, Vec::new(), 5)
+        .unwrap();
     apply(keyspaces, changes);
     meta.get_id()
 }
@@ -46,10 +48,12 @@ fn new_keyspaces_have_new_ids_and_names() {
     let mut keyspaces = with_default();
     assert_eq!(create(&mut keyspaces, "a"), 1);
     assert_eq!(create(&mut keyspaces, "b"), 2);
-    let again = keyspaces.plan_create("a", Vec::new(), 5);
+    let again = keyspaces.plan_create(keyspaces.next_id(), "a", Vec::new(), 5);
     assert!(matches!(again, Err(Error::Duplicated(_))));
     let config = vec![("gc_management_type".to_owned(), "keyspace_level".to_owned())];
-    let (changes, meta) = keyspaces.plan_create("c", config, 9).unwrap();
+    let (changes, meta) = keyspaces
+        .plan_create(keyspaces.next_id(), "c", config, 9)
+        .unwrap();
     apply(&mut keyspaces, changes);
     assert!(has_own_gc(&meta) && !has_own_gc(keyspaces.by_name("a").unwrap()));
     assert_eq!(keyspaces.by_name("c").unwrap(), &meta);
@@ -59,7 +63,11 @@ fn new_keyspaces_have_new_ids_and_names() {
     last.set_id(ID_MAX);
     last.set_name("last".to_owned());
     keyspaces.put(last);
-    assert!(keyspaces.plan_create("more", Vec::new(), 9).is_err());
+    assert!(
+        keyspaces
+            .plan_create(keyspaces.next_id(), "more", Vec::new(), 9)
+            .is_err()
+    );
 }
 
 #[test_case(""; "empty")]
@@ -68,7 +76,8 @@ fn new_keyspaces_have_new_ids_and_names() {
 #[test_case("a/b"; "slash")]
 #[test_case("\u{e9}"; "beyond ascii")]
 fn bad_names_are_rejected(name: &str) {
-    let rejected = with_default().plan_create(name, Vec::new(), 5);
+    let keyspaces = with_default();
+    let rejected = keyspaces.plan_create(keyspaces.next_id(), name, Vec::new(), 5);
     assert!(
         matches!(rejected, Err(Error::InvalidValue(_))),
         "{rejected:?}"
@@ -81,7 +90,7 @@ fn configurations_are_bounded_and_change_as_a_whole() {
     let many = (0..257).map(|n| (n.to_string(), String::new())).collect();
     let large = vec![("k".to_owned(), "v".repeat(64 << 10))];
     for config in [many, large] {
-        let rejected = keyspaces.plan_create("a", config, 5);
+        let rejected = keyspaces.plan_create(keyspaces.next_id(), "a", config, 5);
         assert!(matches!(rejected, Err(Error::InvalidValue(_))));
     }
     create(&mut keyspaces, "a");

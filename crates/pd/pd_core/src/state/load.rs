@@ -47,7 +47,7 @@ impl PdState {
     }
 
     /// Returns whether all persisted regions are in memory.
-    pub fn has_all_regions(&self) -> bool {
+    pub(crate) fn has_all_regions(&self) -> bool {
         self.unloaded.is_none()
     }
 

@@ -191,9 +191,9 @@ fn a_report_is_known_if_it_changes_nothing(change: fn(&mut RegionHeartbeatReques
     disk.heartbeat(first_region(), 6).unwrap();
     let mut again = report(first_region(), 6);
     change(&mut again);
-    assert_eq!(knows_already(&disk.state, &again), known);
+    assert_eq!(disk.state.knows_already(&again), known);
     disk.restart();
-    assert!(!knows_already(&disk.state, &again));
+    assert!(!disk.state.knows_already(&again));
 }
 
 #[test_case(|r| r.mut_region().set_id(0), "region id"; "id 0")]
@@ -349,7 +349,8 @@ fn etcd_text(disk: &Disk, key: &str) -> Option<String> {
 
 fn own_gc_keyspace(disk: &mut Disk, name: &str) -> u32 {
     let config = vec![("gc_management_type".to_owned(), "keyspace_level".to_owned())];
-    let planned = disk.state.keyspaces().plan_create(name, config, 5);
+    let keyspaces = disk.state.keyspaces();
+    let planned = keyspaces.plan_create(keyspaces.next_id(), name, config, 5);
     let (changes, meta) = planned.unwrap();
     disk.commit(changes);
     meta.get_id()
@@ -671,8 +672,8 @@ fn a_store_may_go_while_a_replica_is_on_its_way() {
     report.set_region(region);
     let changes = disk.state.plan_region_heartbeat(report).unwrap();
     disk.commit(changes);
-    let changes = plan_leave_store(&disk.state, 1).unwrap();
+    let changes = disk.state.plan_leave_store(1).unwrap();
     disk.commit(changes);
     // Of the three that are left none can be spared.
-    assert!(plan_leave_store(&disk.state, 2).is_err());
+    assert!(disk.state.plan_leave_store(2).is_err());
 }

@@ -179,19 +179,19 @@ fn new_stores_begin_to_serve(regions: usize, uptime_seconds: i64, expected: Node
 #[test]
 fn offline_store_can_be_set_up_again() {
     let mut stores = two_stores();
-    assert_eq!(plan_store_up(&stores, 1), Ok(Vec::new()));
+    assert_eq!(stores.plan_up(1), Ok(Vec::new()));
     let mut leaving = store(1, "a:1", "8.5.5");
     leaving.set_state(StoreState::Offline);
     leaving.set_node_state(NodeState::Removing);
     stores.put(leaving);
-    let changes = plan_store_up(&stores, 1).unwrap();
+    let changes = stores.plan_up(1).unwrap();
     apply(&mut stores, changes);
     let back = &stores.get(1).unwrap().store;
     assert_eq!(back.get_state(), StoreState::Up);
     assert_eq!(back.get_node_state(), NodeState::Serving);
     let changes = stores.plan_remove(1).unwrap();
     apply(&mut stores, changes);
-    assert_eq!(plan_store_up(&stores, 1), Err(Error::StoreTombstone(1)));
+    assert_eq!(stores.plan_up(1), Err(Error::StoreTombstone(1)));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_destroyed_store_frees_its_address_and_never_returns() {
     let registered = put(&mut stores, store(1, "c:1", "8.5.6"));
     assert!(matches!(registered, Err(Error::StoreTombstone(1))));
     assert!(heartbeat(&mut stores, 1, 0, 1).is_err());
-    assert!(plan_store_up(&stores, 1).is_err());
+    assert!(stores.plan_up(1).is_err());
 }
 
 #[test]
@@ -237,10 +237,10 @@ fn a_purged_store_is_not_found_and_cannot_register() {
     let mut stores = two_stores();
     let failed = stores.plan_fail(1);
     apply(&mut stores, vec![failed]);
-    assert!(find_store(&stores, 1).is_ok());
+    assert!(stores.find(1).is_ok());
     let changes = stores.plan_purge_tombstones();
     apply(&mut stores, changes);
-    assert!(find_store(&stores, 1).is_err() && find_store(&stores, 2).is_ok());
+    assert!(stores.find(1).is_err() && stores.find(2).is_ok());
     let registered = put(&mut stores, store(1, "a:1", "8.5.6"));
     assert!(matches!(registered, Err(Error::StoreTombstone(1))));
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kvproto_messages::metapb::{NodeState, StoreState};
 use pd_core::Cluster;
-use pd_core::regions::placement_changes;
-use pd_core::state::{PdState, plan_bury_store};
+use pd_core::state::PdState;
 use pd_core::stores::is_removed;
 use placement::{IndexedView, Operator, Operators, Store, Unready};
 use runtime::{Runtime, Shutdown};
@@ -120,7 +119,7 @@ struct Situation {
 impl Situation {
     fn of(cluster: &Cluster, scheduler: &Scheduler) -> Situation {
         cluster.read(|state| Situation {
-            moves: placement_changes(state.regions()),
+            moves: state.regions().placement_changes(),
             revision: state.etcd().revision(),
             traffic: scheduler.traffic().changes,
             stores: {
@@ -218,7 +217,7 @@ impl Scheduler {
                 continue;
             }
             // The plan checks again on the latest state.
-            let plan = move |state: &PdState| Ok((plan_bury_store(state, store_id)?, ()));
+            let plan = move |state: &PdState| Ok((state.plan_bury_store(store_id)?, ()));
             cluster.mutate(plan).await?;
         }
 

@@ -223,9 +223,7 @@ fn keyspace_level_gc_is_a_blocker() {
     let own_gc = vec![("gc_management_type".to_owned(), "keyspace_level".to_owned())];
 
     taken_over.change(|state| {
-        let planned = state
-            .keyspaces()
-            .plan_create_with_id(500, "logs", own_gc, NOW);
+        let planned = state.keyspaces().plan_create(500, "logs", own_gc, NOW);
         planned.unwrap().0
     });
 
@@ -243,9 +241,7 @@ fn new_keyspace_and_safe_points_are_written() {
 
     taken_over.change(|state| {
         let keyspaces = state.keyspaces();
-        let (mut changes, _) = keyspaces
-            .plan_create_with_id(500, "logs", Vec::new(), NOW)
-            .unwrap();
+        let (mut changes, _) = keyspaces.plan_create(500, "logs", Vec::new(), NOW).unwrap();
 
         changes.push(Change::GcPoints(NULL_KEYSPACE, Points { txn: 32, gc: 31 }));
         changes.push(Change::BarrierPut(

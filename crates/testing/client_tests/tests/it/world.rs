@@ -5,10 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV2, KvFormat};
-use client::{
-    CallError, Client, Config, PlacementDriver, Request, Response, TimeStamp, Transport,
-    over_transport,
-};
+use client::{CallError, Client, Config, PlacementDriver, Request, Response, TimeStamp, Transport};
 use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
@@ -185,7 +182,7 @@ impl World {
         });
 
         let config = Config::new("").timeout(TIMEOUT).lock_ttl(LOCK_TTL);
-        over_transport(&runtime, self.pd.clone(), network, keyspace_id, &config)
+        Client::over_transport(&runtime, self.pd.clone(), network, keyspace_id, &config)
     }
 }
 

@@ -73,7 +73,7 @@ fn write(console: &Console, args: &ExportArgs, output: &mut dyn Write) -> anyhow
         anyhow::Ok(pairs::write(format, &mut output, key, value)?)
     };
     let totals = match ts {
-        Some(ts) => bulk::export_at(&cluster, &range, ts, take)?,
+        Some(ts) => cluster.export_at(&range, ts, take)?,
         None => cluster.export(kind_of(args.raw), &range, take)?,
     };
 

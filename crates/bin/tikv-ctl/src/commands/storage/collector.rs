@@ -3,7 +3,6 @@
 use std::fmt;
 
 use client::ToolClient;
-use pd_client::gc_states_with_barriers;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::data::operations::client_config;
@@ -45,7 +44,7 @@ pub(crate) async fn fetch(target: &Target) -> anyhow::Result<CollectorReport> {
     let mut report = PdApi::connect(target)?.collector()?;
 
     let client = ToolClient::connect(client_config(target)).await?;
-    let states = match gc_states_with_barriers(client.pd()).await {
+    let states = match client.pd().gc_states_with_barriers().await {
         // PD 8.5 has one safe point for all keys.
         Err(pd_client::Error::Unimplemented { .. }) => Vec::new(),
         states => states?,

@@ -1,7 +1,7 @@
 //! `tikv-ctl abort-txn`: ends a transaction whose client does not.
 
 use anyhow::{bail, ensure};
-use client::{LockOutcome, abort_transaction};
+use client::LockOutcome;
 use serde_json::json;
 
 use crate::commands::data::operations::connect;
@@ -12,7 +12,7 @@ pub(crate) async fn run(start_ts: u64, target: &Target) -> anyhow::Result<Output
     let client = connect(target).await?;
     client.snapshot_at(start_ts.into()).await?;
 
-    let collected = abort_transaction(&client, start_ts.into()).await?;
+    let collected = client.abort_transaction(start_ts.into()).await?;
     ensure!(
         !collected.is_empty(),
         "the transaction {start_ts} has no locks; see tikv-ctl locks"
