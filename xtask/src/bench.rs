@@ -40,13 +40,10 @@ pub(crate) struct Plan {
     renew: bool,
 }
 
-/// The baseline programs, each with its Debian package.
-const BASELINES: [(&str, &str); 2] = [("etcd", "etcd-server"), ("redis-server", "redis-server")];
-
 /// Builds and measures.
 pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     if !plan.list && !plan.renew {
-        install_baselines(machine);
+        install_etcd(machine);
     }
     let programs = match plan.optimized {
         true => optimize::build_programs(machine, &["tikv-ctl", "bench"])?,
@@ -73,10 +70,8 @@ pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
         false => target.join("bench"),
     };
     measure.arg("--out").arg(out);
-    for (flag, name) in [("--etcd", "etcd"), ("--redis", "redis-server")] {
-        if let Some(path) = find(name) {
-            measure.args([flag, &path]);
-        }
+    if let Some(path) = find("etcd") {
+        measure.args(["--etcd", &path]);
     }
     if let Some(date) = ask(Command::new("date").arg("+%F")) {
         measure.args(["--date", &date]);
@@ -111,19 +106,15 @@ fn arguments(plan: &Plan) -> Vec<String> {
     arguments
 }
 
-/// Installs the baseline programs. If that fails, only the comparisons with them are skipped.
-fn install_baselines(machine: &Machine) {
-    let missing: Vec<&str> = BASELINES
-        .iter()
-        .filter(|(program, _)| find(program).is_none())
-        .map(|(_, package)| *package)
-        .collect();
-    if missing.is_empty() {
+/// Installs etcd if it is missing. If that fails, only the comparisons with it are skipped.
+fn install_etcd(machine: &Machine) {
+    if find("etcd").is_some() {
         return;
     }
-    println!("bench: missing baseline programs: {}", missing.join(", "));
-    if let Err(error) = setup::install_packages(machine.repo(), &missing) {
-        println!("bench: the comparisons with them are skipped: {error:#}");
+
+    println!("bench: etcd is missing");
+    if let Err(error) = setup::install_packages(machine.repo(), &["etcd-server"]) {
+        println!("bench: the comparisons with it are skipped: {error:#}");
     }
 }
 

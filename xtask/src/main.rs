@@ -100,7 +100,7 @@ enum Command {
     },
     /// Run the tests with BLESS=1, which rewrites golden files with the current output.
     Bless(test::Selection),
-    /// Measure the server against its goals, with etcd, Redis and RocksDB beside it.
+    /// Measure the server against its goals, with TiKV, etcd and RocksDB beside it.
     Bench(bench::Plan),
     /// Fuzz a decoder.
     Fuzz(fuzz::Fuzzing),

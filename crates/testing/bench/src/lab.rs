@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::sample::Sample;
 use crate::scenario::{Line, Run, Target};
 use crate::sequential::{self, Estimate, ROUNDS_MAX, ROUNDS_PER_LOOK};
-use crate::target::{KEYS, Redis, Rocks, Tikv};
+use crate::target::{KEYS, Rocks, Tikv};
 use crate::window::Timing;
 
 /// The longest run within a round. Short runs keep both sides of a ratio close in time.
@@ -39,8 +39,6 @@ pub struct Settings {
     pub timing: Timing,
     /// The number of starts in a measurement of the startup time.
     pub starts: usize,
-    /// The number of idle connections to open.
-    pub idle_connections: usize,
     /// The number of in-memory locks, and of lock waiters.
     pub locks: u64,
     /// Keys per bulk load transaction.
@@ -107,7 +105,6 @@ impl Settings {
             window: Duration::from_secs(8),
         },
         starts: 5,
-        idle_connections: 1000,
         locks: 100_000,
         bulk_keys: 1_000,
         settle: Duration::from_secs(4),
@@ -119,7 +116,6 @@ impl Settings {
             window: Duration::from_millis(1500),
         },
         starts: 3,
-        idle_connections: 1000,
         locks: 100_000,
         bulk_keys: 1_000,
         settle: Duration::from_secs(3),
@@ -132,7 +128,6 @@ impl Settings {
             window: Duration::from_millis(500),
         },
         starts: 1,
-        idle_connections: 200,
         locks: 10_000,
         bulk_keys: 20,
         settle: Duration::from_millis(200),
@@ -144,8 +139,6 @@ impl Settings {
 pub struct Programs {
     /// `etcd`.
     pub etcd: Option<PathBuf>,
-    /// `redis-server`.
-    pub redis: Option<PathBuf>,
 }
 
 /// Runs loads, owns the servers that scenarios share, and records every run.
@@ -156,8 +149,6 @@ pub struct Lab {
     pub(crate) env: Arc<Environment>,
     pub(crate) tokio: Runtime,
     tikv: Option<Rc<Tikv>>,
-    alone: Option<Rc<Tikv>>,
-    redis: Option<Rc<Redis>>,
     rocks: Option<Arc<Rocks>>,
     runs: Vec<Run>,
 }
@@ -196,8 +187,6 @@ impl Lab {
             env: client::environment(),
             tokio,
             tikv: None,
-            alone: None,
-            redis: None,
             rocks: None,
             runs: Vec::new(),
         })
@@ -220,31 +209,6 @@ impl Lab {
             |tikv| format!("pid {}", tikv.pid()),
         )?;
         Ok(self.tikv.insert(Rc::new(tikv)).clone())
-    }
-
-    /// The same server without replication, with the same data.
-    pub(crate) fn alone(&mut self) -> anyhow::Result<Rc<Tikv>> {
-        if let Some(alone) = &self.alone {
-            return Ok(alone.clone());
-        }
-        let (tokio, env) = (&self.tokio, &self.env);
-        let alone = self.progress.during(
-            "start a server without replication and load it",
-            || Tikv::start_loaded_alone(tokio, env, self.settings.keys()),
-            |alone| format!("pid {}", alone.pid()),
-        )?;
-        Ok(self.alone.insert(Rc::new(alone)).clone())
-    }
-
-    /// Returns Redis without an AOF, loaded with data, or `None` if it is not installed.
-    pub(crate) fn redis(&mut self) -> anyhow::Result<Option<Rc<Redis>>> {
-        if self.redis.is_none()
-            && let Some(program) = &self.programs.redis
-        {
-            let redis = Redis::start(program, &self.tokio)?;
-            self.redis = Some(Rc::new(redis));
-        }
-        Ok(self.redis.clone())
     }
 
     /// RocksDB in this process, loaded with data.

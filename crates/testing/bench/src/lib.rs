@@ -7,7 +7,6 @@
 )]
 
 mod client;
-mod compare;
 mod interrupt;
 mod lab;
 mod load;
@@ -21,12 +20,10 @@ mod sequential;
 mod target;
 mod window;
 
-pub use compare::{Abba, Repeats};
 pub use interrupt::kill_children_on_signal;
 pub use lab::{Lab, Programs, Settings};
 pub use progress::Progress;
 pub use report::{Amendment, Machine, Report, Saved, table};
 pub use sample::{Percentiles, Sample};
 pub use scenario::{Line, Run, SCENARIOS, Scenario, Target, Verdict, run_scenario};
-pub use target::{Alone, serve_cached_gets};
 pub use window::Timing;

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use bench::{Lab, Line, Machine, Programs, Progress, Report, SCENARIOS, Settings, Verdict};
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, ValueEnum};
 
 /// The engines that are measured in this process use the same allocator as the server.
 #[global_allocator]
@@ -44,9 +44,6 @@ struct Flags {
     /// Path of the etcd binary to compare with
     #[arg(long, value_name = "PROGRAM")]
     etcd: Option<PathBuf>,
-    /// Path of the redis-server binary to compare with
-    #[arg(long, value_name = "PROGRAM")]
-    redis: Option<PathBuf>,
     /// Output directory of the report
     #[arg(long, value_name = "DIR", default_value = "target/bench")]
     out: PathBuf,
@@ -56,18 +53,6 @@ struct Flags {
     /// Commit to record in the report
     #[arg(long, default_value = "")]
     commit: String,
-    #[command(subcommand)]
-    command: Option<Command>,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Run a server without replication, as the baseline for the cost of Raft
-    #[command(hide = true)]
-    ServeAlone(bench::Alone),
-    /// Read from a store in this process, as often as the standard input asks for it
-    #[command(hide = true)]
-    CachedGets,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -109,11 +94,6 @@ fn main() -> ExitCode {
 }
 
 fn run(flags: Flags) -> anyhow::Result<()> {
-    match flags.command {
-        Some(Command::ServeAlone(alone)) => return alone.serve(),
-        Some(Command::CachedGets) => return bench::serve_cached_gets(),
-        None => {}
-    }
     if flags.list {
         for scenario in SCENARIOS {
             println!("{:<18} {}", scenario.name, scenario.about);
@@ -138,10 +118,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
             machine.load_before
         ));
     }
-    let programs = Programs {
-        etcd: flags.etcd,
-        redis: flags.redis,
-    };
+    let programs = Programs { etcd: flags.etcd };
     let mut lab = Lab::new(flags.mode.settings(), programs, progress)?;
     let mut lines = Vec::new();
     let mut failures = Vec::new();

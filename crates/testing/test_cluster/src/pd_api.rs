@@ -8,50 +8,25 @@ use serde_json::Value;
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
-use crate::{Trust, request};
+use crate::request;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A PD member. A plain address stands for one without TLS.
-#[derive(Clone, Copy, Debug)]
-pub struct Endpoint<'a> {
-    /// Its client port.
-    pub address: SocketAddr,
-    /// The client's side of TLS, if the member has it.
-    pub trust: Option<&'a Trust>,
-}
-
-impl From<SocketAddr> for Endpoint<'_> {
-    fn from(address: SocketAddr) -> Self {
-        Endpoint {
-            address,
-            trust: None,
-        }
-    }
-}
-
 /// Returns the document at a path below `/pd/api/v1/`.
-pub async fn get(pd: impl Into<Endpoint<'_>>, path: &str) -> anyhow::Result<Value> {
-    call(pd.into(), "GET", path, "").await
+pub async fn get(pd: SocketAddr, path: &str) -> anyhow::Result<Value> {
+    call(pd, "GET", path, "").await
 }
 
 /// Posts a document to a path below `/pd/api/v1/`, and returns the response.
-pub async fn post(pd: impl Into<Endpoint<'_>>, path: &str, body: &Value) -> anyhow::Result<Value> {
-    call(pd.into(), "POST", path, &body.to_string()).await
+pub async fn post(pd: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
+    call(pd, "POST", path, &body.to_string()).await
 }
 
-async fn call(pd: Endpoint<'_>, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+async fn call(pd: SocketAddr, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
     let path = format!("/pd/api/v1/{path}");
 
-    let response = match pd.trust {
-        Some(trust) => {
-            trust
-                .request(pd.address, method, &path, body.as_bytes())
-                .await?
-        }
-        None => request(pd.address, method, &path, &[], body.as_bytes()).await?,
-    };
+    let response = request(pd, method, &path, &[], body.as_bytes()).await?;
     ensure!(response.status == 200, "{method} {path}: {}", response.body);
 
     serde_json::from_str(&response.body).with_context(|| format!("{method} {path}"))
@@ -59,11 +34,10 @@ async fn call(pd: Endpoint<'_>, method: &str, path: &str, body: &str) -> anyhow:
 
 /// Polls the document at `path` until `wanted` finds something in it.
 pub async fn until<T>(
-    pd: impl Into<Endpoint<'_>>,
+    pd: SocketAddr,
     path: &str,
     wanted: impl Fn(&Value) -> Option<T>,
 ) -> anyhow::Result<T> {
-    let pd = pd.into();
     let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(POLL_INTERVAL);
 
@@ -83,7 +57,7 @@ pub async fn until<T>(
 }
 
 /// Waits until there are regions, and each has this many voters.
-pub async fn until_replicated(pd: impl Into<Endpoint<'_>>, voters: usize) -> anyhow::Result<()> {
+pub async fn until_replicated(pd: SocketAddr, voters: usize) -> anyhow::Result<()> {
     let is_replicated = |region: &Value| {
         let peers = region["peers"].as_array().into_iter().flatten();
         peers.filter(|peer| peer["role_name"] == "Voter").count() == voters

@@ -8,7 +8,6 @@ mod closed;
 pub(crate) mod http;
 mod open;
 mod program;
-mod redis;
 mod rows;
 pub(crate) mod sql;
 mod stream;
@@ -23,7 +22,6 @@ pub(crate) use checks::{
 pub(crate) use closed::{closed_loop, closed_loop_with_rest};
 pub(crate) use open::{OpenLoop, open_loop};
 pub(crate) use program::Completed;
-pub(crate) use redis::{encode, exchange, redis};
 pub(crate) use rows::scan_rows;
 pub(crate) use threads::threads;
 pub(crate) use tso::timestamps;

@@ -17,9 +17,6 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 /// The connections to each store, as in TiDB. go-ycsb's own default of 128 would batch nothing.
 const CONNECTIONS: usize = 4;
 
-/// The published go-ycsb has no TLS for TiKV. `docs/internals/benchmarks.md` says what to add.
-const TLS_PROPERTIES: [&str; 3] = ["tikv.tls_ca", "tikv.tls_cert", "tikv.tls_key"];
-
 /// The API that the records are written through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Api {
@@ -124,8 +121,6 @@ pub(crate) struct Ycsb<'a> {
     pub(crate) api: Api,
     /// The size of each of the ten fields of a record.
     pub(crate) field_bytes: u64,
-    /// The CA, the certificate and the key.
-    pub(crate) tls: Option<[PathBuf; 3]>,
 }
 
 impl Ycsb<'_> {
@@ -179,9 +174,6 @@ impl Ycsb<'_> {
         command.args([phase, "tikv"]);
         for property in common.iter().chain(properties) {
             command.args(["-p", property]);
-        }
-        for (name, path) in TLS_PROPERTIES.iter().zip(self.tls.iter().flatten()) {
-            command.args(["-p", &format!("{name}={}", path.display())]);
         }
 
         program::run(&mut command, |output| parse(output, ops))

@@ -10,9 +10,6 @@ use crate::sequential::Estimate;
 
 const PER_CPU_SECOND: &str = "per server CPU-second ÷ TiKV";
 
-/// The scenarios that compare the server with its last release.
-const BESIDE_LAST_RELEASE: [&str; 2] = ["idle-cpu", "release"];
-
 /// Selects the lines of `scenario` whose label contains all of `phrases`.
 struct Selection {
     label: &'static str,
@@ -46,13 +43,10 @@ const BESIDE_TIKV: [Selection; 8] = [
 ];
 
 #[rustfmt::skip]
-const OTHERS: [Selection; 11] = [
+const OTHERS: [Selection; 8] = [
     select("Lowest YCSB throughput ÷ TiKV", "ycsb-defaults", &["throughput ÷ TiKV"]),
     select("Highest YCSB p99 latency ÷ TiKV", "ycsb-defaults", &["p99 ÷ TiKV"]),
-    select("Bytes written for TPC-C's load ÷ TiKV", "tpcc", &["to disk ÷ TiKV"]),
     select("CPU of a follower read ÷ a leader read", "replica-reads", &["follower read"]),
-    select("CPU of three idle servers ÷ the last release", "idle-cpu", &[]),
-    select("Latency of one get and one put ÷ the last release", "release", &["latency"]),
     select("HTTP gets ÷ etcd's gateway", "http-api", &["gets", "÷ etcd"]),
     select("HTTP puts ÷ etcd's gateway", "http-api", &["puts", "÷ etcd"]),
     select("Median failover after a kill", "failover", &["median", "killed"]),
@@ -164,15 +158,11 @@ pub(super) fn render(report: &Report) -> String {
     texts.join("\n")
 }
 
-/// Returns the table for users: what the plot does not show, without our goals and releases.
+/// Returns the table for users: what the plot does not show, without our goals.
 pub(super) fn render_front_page(report: &Report) -> String {
     let mut text = "| Other measurements | Result | Interval |\n|---|---:|---:|\n".to_owned();
 
     for row in rows(report, &OTHERS) {
-        if BESIDE_LAST_RELEASE.contains(&row.lines[0].scenario.as_str()) {
-            continue;
-        }
-
         let interval = row.interval_text();
         let _ = writeln!(text, "| {} | {} | {interval} |", row.label, row.result());
     }

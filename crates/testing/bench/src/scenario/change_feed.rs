@@ -15,7 +15,6 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::line::{Line, Target};
-use super::release::{NOT_SET, released_server};
 use crate::lab::{Lab, Load};
 use crate::procfs;
 use crate::random::Random;
@@ -137,36 +136,23 @@ async fn until_position(watch: &mut Watch, ts: TimeStamp) -> anyhow::Result<u64>
 }
 
 pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let lines = [
-        ("no subscriber", 1.02),
-        ("a watch", 1.2),
-        ("a log backup", 1.2),
-    ]
-    .map(|(name, goal)| {
-        let what = format!("server CPU per write with {name} ÷ the last release");
-        Line::new("feed-cost", what).target(Target::AtMost(goal))
-    });
-    let Some(released) = released_server() else {
-        return Ok(lines.map(|line| line.remark(NOT_SET)).into());
-    };
-
     let ours = Side::start(lab, TikvServer::builder())?;
-    let theirs = Side::start(lab, TikvServer::builder().installed(released))?;
-    let mut compare = |line, name| {
+    let plain = Side::start(lab, TikvServer::builder())?;
+    let mut compare = |name| {
+        let what = format!("server CPU per write {name} ÷ without a subscriber");
+        let line = Line::new("feed-cost", what).target(Target::AtMost(1.2));
         let cpu = |sample: &Sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN);
+
         lab.compare(
             line,
             &ours.writes(name),
-            &theirs.writes("last release"),
+            &plain.writes("no subscriber"),
             cpu,
         )
     };
-    let [plain, watched, logged] = lines;
-
-    let plain = compare(plain, "no subscriber")?;
 
     let reader = follow(&ours.runtime, ours.watch(WatchOptions::now())?, drop);
-    let watched = compare(watched, "with a watch")?;
+    let watched = compare("with a watch")?;
     stop_following(reader)?;
 
     // With the default interval, most flushes would fall between the measurements.
@@ -174,9 +160,9 @@ pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     ours.tikv
         .ctl(&["config", "set", "log-backup.max-flush-interval=500ms"])?;
     ours.start_log(&destination)?;
-    let logged = compare(logged, "with a log backup")?;
+    let logged = compare("with a log backup")?;
 
-    Ok(vec![plain, watched, logged])
+    Ok(vec![watched, logged])
 }
 
 pub(super) fn idle(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {

@@ -39,8 +39,6 @@ pub enum Verdict {
     Met,
     /// The interval lies on the wrong side of the goal, or still contains it.
     Missed,
-    /// Never returned: an inconclusive measurement is `Missed`. Kept for compatibility.
-    Unclear,
     /// The measurement has no goal and is shown for comparison.
     Shown,
     /// The measurement could not be taken.
@@ -53,7 +51,6 @@ impl Verdict {
         match self {
             Verdict::Met => "met",
             Verdict::Missed => "missed",
-            Verdict::Unclear => "inconclusive",
             Verdict::Shown => "",
             Verdict::NotMeasured => "not measured",
         }

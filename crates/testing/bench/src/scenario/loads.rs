@@ -11,7 +11,7 @@ use kvproto::tikvpb::TikvClient;
 use crate::lab::Load;
 use crate::load::{self, Batched};
 use crate::random::Random;
-use crate::target::{Keyspace, Redis, Rocks, Tikv, key};
+use crate::target::{Keyspace, Rocks, Tikv, key};
 
 /// Returns the response of a call, or the error from sending it.
 pub(crate) fn response<T: Send + Unpin + 'static>(
@@ -187,14 +187,6 @@ pub(crate) fn timestamps(tikv: &Rc<Tikv>, streams: usize, batch: u32) -> Load<'s
     Load::new(name, move |timing| {
         let server = Some(tikv.pid());
         load::timestamps(&tikv.pd, streams, batch, timing, server, tikv.cluster_id)
-    })
-}
-
-pub(crate) fn redis(redis: &Rc<Redis>, in_flight: usize) -> Load<'static> {
-    let redis = redis.clone();
-    let name = format!("Redis GET, {in_flight} connections");
-    Load::new(name, move |timing| {
-        load::redis(redis.address(), in_flight, timing, redis.pid())
     })
 }
 

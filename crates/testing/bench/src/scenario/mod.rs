@@ -9,7 +9,6 @@ mod counts;
 mod experiment;
 mod failover;
 mod feed_latency;
-mod get_scaling;
 mod http_api;
 mod http_expiry;
 mod http_patterns;
@@ -22,9 +21,8 @@ mod pushdown;
 mod reads;
 mod region_layer;
 mod regions;
-mod release;
 mod release_cpu;
-mod replication;
+mod release_failover;
 mod rivals;
 mod security;
 mod service;
@@ -55,24 +53,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: |lab| repeated(lab, service::idle_server),
     },
     Scenario {
-        name: "idle-connections",
-        about: "memory per idle connection",
-        run: |lab| repeated(lab, service::idle_connections),
-    },
-    Scenario {
-        name: "idle-cpu",
-        about: "CPU of three idle servers, against those of the last release",
-        run: release::idle_cpu,
-    },
-    Scenario {
         name: "counts",
         about: "instructions, allocations, system calls and context switches per request",
         run: counts::counts,
-    },
-    Scenario {
-        name: "get-scaling",
-        about: "cached gets of two threads in one process, against one thread and two processes",
-        run: get_scaling::get_scaling,
     },
     Scenario {
         name: "same-build",
@@ -83,21 +66,6 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "release-cpu",
         about: "CPU per operation under go-ycsb, against the last release",
         run: release_cpu::all_workloads,
-    },
-    Scenario {
-        name: "release-cpu-pools",
-        about: "the same for A and C, with the thread settings of 8 cores",
-        run: release_cpu::threads_of_8_cores,
-    },
-    Scenario {
-        name: "release-cpu-tls",
-        about: "the same for A, with TLS",
-        run: release_cpu::tls,
-    },
-    Scenario {
-        name: "follower-reads",
-        about: "CPU of a follower read, against the last release",
-        run: region_layer::follower_reads,
     },
     Scenario {
         name: "ycsb",
@@ -135,11 +103,6 @@ pub const SCENARIOS: &[Scenario] = &[
         run: reads::batch_raw_get,
     },
     Scenario {
-        name: "batch-redis",
-        about: "RawGet through BatchCommands against Redis GET",
-        run: reads::batch_redis,
-    },
-    Scenario {
         name: "kv-scan",
         about: "KvScan of 1,000 rows against a bare RocksDB iterator",
         run: reads::kv_scan,
@@ -160,19 +123,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: writes::txn,
     },
     Scenario {
-        name: "replication",
-        about: "Raft overhead: a server with one replica against one without replication",
-        run: replication::replication,
-    },
-    Scenario {
-        name: "release",
-        about: "CPU and latency of three servers, against those of the last release",
-        run: release::release,
-    },
-    Scenario {
         name: "release-failover",
         about: "idle memory and failover time, against those of the last release",
-        run: |lab| repeated(lab, release::release_failover),
+        run: |lab| repeated(lab, release_failover::release_failover),
     },
     Scenario {
         name: "failover",
@@ -226,7 +179,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "feed-cost",
-        about: "CPU per write with no subscriber, a watch and a log backup, against the last release",
+        about: "CPU per write with a watch and with a log backup, against a server without them",
         run: change_feed::cost,
     },
     Scenario {

@@ -9,7 +9,7 @@ use crate::sequential::Estimate;
 
 /// Unary requests in flight.
 const UNARY: usize = 64;
-/// Requests in flight through BatchCommands, and connections to Redis.
+/// Requests in flight through BatchCommands.
 const BATCHED: usize = 128;
 /// Scans in flight: enough for every core, few enough that none waits long.
 const SCANS: usize = 4;
@@ -41,25 +41,6 @@ fn against_unary(
         line,
         &batched,
         unary,
-        Sample::ops_per_second,
-    )?])
-}
-
-pub(super) fn batch_redis(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    const SCENARIO: &str = "batch-redis";
-    let what =
-        format!("batched RawGet throughput ÷ Redis GET without pipelining, {BATCHED} in flight");
-    let line = Line::new(SCENARIO, what).target(Target::AtLeast(0.6));
-    let Some(redis) = lab.redis()? else {
-        return Ok(vec![line.remark("redis-server is not installed")]);
-    };
-    let tikv = lab.tikv()?;
-    let batched = loads::batched(&tikv, BATCHED, Batched::RawGet);
-    let get = loads::redis(&redis, BATCHED);
-    Ok(vec![lab.compare(
-        line,
-        &batched,
-        &get,
         Sample::ops_per_second,
     )?])
 }

@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::line::{Line, Target};
-use super::release::{NOT_SET, released_server};
 use crate::client::Connections;
 use crate::lab::{Lab, Load};
 use crate::load::{self, Batched};
@@ -46,26 +45,6 @@ fn by_read_index(keyspace: &Keyspace) -> Keyspace {
     keyspace
         .with_context(|context| context.set_replica_read(true))
         .reading_at(u64::MAX)
-}
-
-/// go-ycsb cannot read from followers, so this is our own load.
-pub(super) fn follower_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let what = "3 nodes: CPU of all servers per batched follower read ÷ the last release";
-    let line = at_most("follower-reads", what, 0.6);
-    let Some(released) = released_server() else {
-        return Ok(vec![line.remark(NOT_SET)]);
-    };
-
-    let start = |name, program| {
-        let tikv = Rc::new(Tikv::start_three_of(&lab.tokio, &lab.env, program)?);
-        let (follower, keyspace) = tikv.follower(&lab.env)?;
-
-        anyhow::Ok(gets(name, &tikv, &follower, by_read_index(&keyspace)))
-    };
-    let ours = start("follower read", None)?;
-    let theirs = start("follower read, last release", Some(&released))?;
-
-    Ok(vec![lab.compare(line, &ours, &theirs, cpu)?])
 }
 
 pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {

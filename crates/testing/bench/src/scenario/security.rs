@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use client::Client;
 use futures::future::try_join_all;
-use test_cluster::{ServerBuilder, TikvServer};
+use test_cluster::TikvServer;
 use tokio::runtime::Runtime;
 
 use super::line::{Line, Target};
-use super::release::{NOT_SET, released_server};
 use super::rivals::{Both, scaled};
 use crate::lab::Lab;
 use crate::procfs;
@@ -85,24 +84,9 @@ const ENCRYPTION: Plan = Plan {
     goal: 1.10,
 };
 
-const BOTH_OFF: Plan = Plan {
-    label: "both off ÷ a server without them",
-    protection: Both {
-        ours: Protection::None,
-        rival: Protection::None,
-    },
-    records: UNCACHED_RECORDS,
-    goal: 1.02,
-};
-
 pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let mut lines = ROLES.run(lab, TikvServer::builder())?;
-    lines.extend(ENCRYPTION.run(lab, TikvServer::builder())?);
-
-    match released_server() {
-        Some(program) => lines.extend(BOTH_OFF.run(lab, TikvServer::builder().installed(program))?),
-        None => lines.extend(WORKLOADS.map(|workload| BOTH_OFF.line(workload).remark(NOT_SET))),
-    }
+    let mut lines = ROLES.run(lab)?;
+    lines.extend(ENCRYPTION.run(lab)?);
     Ok(lines)
 }
 
@@ -115,17 +99,16 @@ impl Plan {
         Line::new(SCENARIO, what).target(Target::AtMost(self.goal))
     }
 
-    /// Compares this build with the server of `rival`.
-    fn run(&self, lab: &mut Lab, rival: ServerBuilder) -> anyhow::Result<Vec<Line>> {
+    fn run(&self, lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         let runtime = Runtime::new()?;
         let records = lab.settings.amount(self.records);
 
-        let start = |builder: ServerBuilder, protection| {
-            Protected::start(&runtime, builder.config(CONFIG), protection)
+        let start = |protection| {
+            Protected::start(&runtime, TikvServer::builder().config(CONFIG), protection)
         };
         let start_both = || {
-            let ours = start(TikvServer::builder(), self.protection.ours)?;
-            let rival = start(rival, self.protection.rival)?;
+            let ours = start(self.protection.ours)?;
+            let rival = start(self.protection.rival)?;
 
             let loads = [&ours, &rival].map(|side| load(&side.client, records));
             runtime.block_on(try_join_all(loads))?;

@@ -1,4 +1,4 @@
-//! The idle server, idle connections, and TSO throughput.
+//! The idle server, and TSO throughput.
 
 use std::time::{Duration, Instant};
 
@@ -72,39 +72,6 @@ pub(super) fn idle_server(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             .value(median(times).context("no starts")?, "ms")
             .target(Target::AtMost(700.0))
             .remark(of),
-    ])
-}
-
-pub(super) fn idle_connections(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    const SCENARIO: &str = "idle-connections";
-    let (count, settle) = (lab.settings.idle_connections, lab.settings.settle);
-    let (tokio, env) = (&lab.tokio, &lab.env);
-    let kib = lab.progress.during(
-        &format!("{SCENARIO}: open {count}"),
-        || {
-            let tikv = Tikv::start(tokio, env)?;
-            // What the first connections allocate once is not the cost of a connection.
-            let first: Vec<_> = (0..8)
-                .map(|_| tikv.connection(env))
-                .collect::<anyhow::Result<_>>()?;
-            let before = settled_bytes(&tikv, settle)?;
-            let idle: Vec<_> = (0..count)
-                .map(|_| tikv.connection(env))
-                .collect::<anyhow::Result<_>>()?;
-            let after = settled_bytes(&tikv, settle)?;
-            drop((first, idle));
-            Ok(after.saturating_sub(before) as f64 / 1024.0 / count.max(1) as f64)
-        },
-        |kib| format!("{kib:.1} KiB each"),
-    )?;
-    Ok(vec![
-        Line::new(
-            SCENARIO,
-            format!("memory per idle connection, {count} connections"),
-        )
-        .value(kib, "KiB")
-        .target(Target::AtMost(64.0))
-        .remark("each connection has served one request"),
     ])
 }
 

@@ -8,7 +8,7 @@ use super::rivals::{self, BLOCK_CACHE_MIB, Both, Rival, Work, scaled};
 use crate::lab::Lab;
 use crate::load::sql::{Sysbench, Tpcc};
 use crate::procfs;
-use crate::target::{Layout, Stores, Tidb, Variant};
+use crate::target::{Layout, Stores, Tidb};
 
 const EFFICIENCY_GOAL: f64 = 2.0;
 
@@ -26,13 +26,7 @@ struct Database {
 
 fn start_both(lab: &Lab, rival: &Rival, tidb_program: &Path) -> anyhow::Result<Both<Database>> {
     rivals::start_both(lab, rival, |build| {
-        let stores = Stores::start(
-            &lab.tokio,
-            build,
-            Layout::Automatic,
-            BLOCK_CACHE_MIB,
-            Variant::Plain,
-        )?;
+        let stores = Stores::start(&lab.tokio, build, Layout::Automatic, BLOCK_CACHE_MIB)?;
         let tidb = Tidb::start(tidb_program, stores.pd())?;
         Ok(Database { tidb, stores })
     })

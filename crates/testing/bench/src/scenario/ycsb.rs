@@ -9,7 +9,7 @@ use crate::load::ycsb::{Api, Workload, Ycsb};
 use crate::procfs;
 use crate::sample::Sample;
 use crate::sequential::Estimate;
-use crate::target::{Layout, Stores, Variant};
+use crate::target::{Layout, Stores};
 
 pub(super) const REGIONS: usize = 12;
 
@@ -44,7 +44,6 @@ pub(super) struct Plan {
     field_bytes: u64,
     records: u64,
     threads: &'static [u64],
-    pub(super) variant: Variant,
     pub(super) workloads: &'static [(Workload, u64)],
     /// Multiplies the operations of each workload.
     length: u64,
@@ -62,7 +61,6 @@ impl Plan {
             field_bytes: 100,
             records: scaled(lab.settings, 15_000).max(10_000),
             threads: &[32, 256],
-            variant: Variant::Plain,
             workloads: &ALL_WORKLOADS,
             length: 1,
             goal: 2.0,
@@ -93,7 +91,6 @@ impl Plan {
             pd: stores.pd(),
             api,
             field_bytes: self.field_bytes,
-            tls: stores.client_certificate(),
         };
 
         let split_keys = self
@@ -104,13 +101,7 @@ impl Plan {
             .map_or(Layout::Automatic, Layout::Fixed);
 
         let sides = rivals::start_both(lab, rival, |build| {
-            let stores = Stores::start(
-                &lab.tokio,
-                build,
-                layout,
-                self.block_cache_mib,
-                self.variant,
-            )?;
+            let stores = Stores::start(&lab.tokio, build, layout, self.block_cache_mib)?;
             ycsb(&stores).load(0..self.records, FILL_THREADS)?;
             procfs::until_compactions_end(&stores.pids())?;
             stores.take_background_cpu()?;

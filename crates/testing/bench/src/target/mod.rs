@@ -1,9 +1,7 @@
 //! The systems under test: servers as child processes with their own data, and in-process
 //! libraries.
 
-mod alone;
 mod bulk;
-mod cached_gets;
 mod callgrind;
 mod etcd;
 mod keyspace;
@@ -12,7 +10,6 @@ mod local;
 mod modes;
 mod protected;
 mod ready;
-mod redis;
 mod regions;
 mod replicated;
 mod store;
@@ -23,17 +20,14 @@ mod tikv;
 mod trio;
 mod tso;
 
-pub use alone::Alone;
 pub(crate) use bulk::BULK_ROW_BYTES;
-pub use cached_gets::serve_cached_gets;
 pub(crate) use callgrind::{Callgrind, Executed};
 pub(crate) use etcd::Etcd;
 pub(crate) use keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 pub(crate) use local::Rocks;
 pub(crate) use protected::{GRANTED_FAMILY, Protected, Protection};
-pub(crate) use redis::Redis;
 pub(crate) use store::{Pending, Store, bytes_of_thread};
-pub(crate) use stores::{Build, Layout, Stores, Variant};
+pub(crate) use stores::{Build, Layout, Stores};
 pub(crate) use system_calls::{can_count_system_calls, count_system_calls};
 pub(crate) use tidb::Tidb;
 pub(crate) use tikv::{CommandTimes, Tikv};

@@ -1,6 +1,5 @@
 //! Three servers with three replicas of all data. The data is in one region, as etcd has one log.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,20 +27,12 @@ pub(crate) const NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 0\nbyte-thresh
 impl Tikv {
     /// Starts three servers and writes all keys. The connections lead to the region leader.
     pub(crate) fn start_three(tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        Tikv::start_three_of(tokio, env, None)
-    }
-
-    /// Like [`Tikv::start_three`], with another `tikv-server` binary if there is one.
-    pub(crate) fn start_three_of(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        program: Option<&Path>,
-    ) -> anyhow::Result<Tikv> {
-        let server = || match program {
-            Some(program) => TikvServer::builder().installed(program.to_owned()),
-            None => TikvServer::builder(),
+        let server = || {
+            TikvServer::builder()
+                .with_api()
+                .config(NO_SPLITS)
+                .config(NO_LOAD_SPLITS)
         };
-        let server = || server().with_api().config(NO_SPLITS).config(NO_LOAD_SPLITS);
         let builder = server().config(CONFIG).one_region();
         let first = tokio.block_on(builder.any_pd_peer_port().start())?;
         let pd_endpoints = first.pd_endpoints().join(",");

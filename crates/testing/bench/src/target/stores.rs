@@ -13,10 +13,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, TikvServer, Trust, free_address, pd_api};
+use test_cluster::{Cluster, Process, TikvServer, free_address, pd_api};
 use tokio::runtime::Runtime;
 
-use super::protected::{certificate_files, create_certificates, with_tls};
 use super::ready::{ready, until};
 use super::replicated::NO_LOAD_SPLITS;
 use crate::procfs;
@@ -49,45 +48,6 @@ const TIKV_NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 1000000000\n\
 
 const TIKV_PD_CONFIG: &str = "[dashboard]\nenable-telemetry = false\n";
 
-/// The sizes that a server derives on a machine with 8 cores.
-const THREADS_OF_8_CORES: &str = "
-[server]
-grpc-concurrency = 4
-[raftstore]
-store-pool-size = 2
-store-io-pool-size = 1
-apply-pool-size = 2
-[storage]
-scheduler-worker-pool-size = 4
-[readpool.unified]
-max-thread-count = 6
-";
-
-/// How our servers differ from their defaults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Variant {
-    Plain,
-    ThreadsOf8Cores,
-    Tls,
-}
-
-/// The certificates of a cluster with TLS.
-struct Certificates {
-    directory: TempDir,
-    client: Trust,
-}
-
-impl Certificates {
-    fn create() -> anyhow::Result<Certificates> {
-        let directory = TempDir::with_prefix("bench-keys-")?;
-        create_certificates(directory.path())?;
-
-        let [ca, cert, key] = certificate_files(directory.path(), "app");
-        let client = Trust::certified(&ca, &cert, &key)?;
-        Ok(Certificates { directory, client })
-    }
-}
-
 /// The programs of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Build {
@@ -119,7 +79,6 @@ enum Servers {
 pub(crate) struct Stores {
     servers: Servers,
     pd: SocketAddr,
-    certificates: Option<Certificates>,
     /// The sum of what [`Stores::take_background_cpu`] has returned.
     taken_background_cpu: Cell<Duration>,
 }
@@ -130,7 +89,6 @@ impl Stores {
         build: &Build,
         layout: Layout<'_>,
         block_cache_mib: u64,
-        variant: Variant,
     ) -> anyhow::Result<Stores> {
         let mut config = match (layout, build) {
             (Layout::Automatic, _) => String::new(),
@@ -140,12 +98,12 @@ impl Stores {
         config += &format!("[storage.block-cache]\ncapacity = '{block_cache_mib}MiB'\n");
 
         let stores = match build {
-            Build::Ours => start_ours(tokio, None, &config, variant)?,
-            Build::Released(program) => start_ours(tokio, Some(program), &config, variant)?,
+            Build::Ours => start_ours(tokio, None, &config)?,
+            Build::Released(program) => start_ours(tokio, Some(program), &config)?,
             Build::Tikv { server, pd } => start_tikv(tokio, server, pd, &config)?,
         };
 
-        tokio.block_on(pd_api::until_replicated(stores.pd_api(), STORES))?;
+        tokio.block_on(pd_api::until_replicated(stores.pd, STORES))?;
 
         if let Layout::Fixed(split_keys) = layout {
             stores.split(tokio, split_keys)?;
@@ -157,23 +115,6 @@ impl Stores {
     /// Returns the address of a PD member.
     pub(crate) fn pd(&self) -> SocketAddr {
         self.pd
-    }
-
-    fn pd_api(&self) -> pd_api::Endpoint<'_> {
-        pd_api::Endpoint {
-            address: self.pd,
-            trust: self
-                .certificates
-                .as_ref()
-                .map(|certificates| &certificates.client),
-        }
-    }
-
-    /// Returns the CA, a client's certificate and its key, if the cluster has TLS.
-    pub(crate) fn client_certificate(&self) -> Option<[PathBuf; 3]> {
-        let directory = self.certificates.as_ref()?.directory.path();
-
-        Some(certificate_files(directory, "app"))
     }
 
     /// Returns the CPU time of all servers so far.
@@ -203,7 +144,7 @@ impl Stores {
 
     /// Returns the regions in key order.
     fn regions(&self, tokio: &Runtime) -> anyhow::Result<Vec<Value>> {
-        let response = tokio.block_on(pd_api::get(self.pd_api(), "regions"))?;
+        let response = tokio.block_on(pd_api::get(self.pd, "regions"))?;
 
         let mut regions = response["regions"].as_array().cloned().unwrap_or_default();
         regions.sort_by_key(|region| region["start_key"].as_str().map(str::to_owned));
@@ -216,11 +157,11 @@ impl Stores {
             "leader-schedule-limit": 0,
             "hot-region-schedule-limit": 0,
         });
-        tokio.block_on(pd_api::post(self.pd_api(), "config", &no_scheduling))?;
+        tokio.block_on(pd_api::post(self.pd, "config", &no_scheduling))?;
 
         let hex_keys: Vec<String> = split_keys.iter().map(|key| hex(key)).collect();
         let split = json!({ "split_keys": hex_keys, "retry_limit": 5 });
-        tokio.block_on(pd_api::post(self.pd_api(), "regions/split", &split))?;
+        tokio.block_on(pd_api::post(self.pd, "regions/split", &split))?;
 
         until(TIMEOUT, || {
             let regions = self.regions(tokio)?;
@@ -235,7 +176,7 @@ impl Stores {
     }
 
     fn spread_leaders(&self, tokio: &Runtime) -> anyhow::Result<()> {
-        let response = tokio.block_on(pd_api::get(self.pd_api(), "stores"))?;
+        let response = tokio.block_on(pd_api::get(self.pd, "stores"))?;
         let stores = response["stores"]
             .as_array()
             .context("PD lists no stores")?;
@@ -256,7 +197,7 @@ impl Stores {
                     "region_id": region["id"],
                     "to_store_id": store_id,
                 });
-                let _ = tokio.block_on(pd_api::post(self.pd_api(), "operators", &transfer));
+                let _ = tokio.block_on(pd_api::post(self.pd, "operators", &transfer));
             }
 
             Ok(match misplaced {
@@ -267,42 +208,25 @@ impl Stores {
     }
 }
 
-fn start_ours(
-    tokio: &Runtime,
-    program: Option<&Path>,
-    config: &str,
-    variant: Variant,
-) -> anyhow::Result<Stores> {
-    let certificates = (variant == Variant::Tls)
-        .then(Certificates::create)
-        .transpose()?;
-
+fn start_ours(tokio: &Runtime, program: Option<&Path>, config: &str) -> anyhow::Result<Stores> {
     let builder = || {
         let mut builder = TikvServer::builder().with_api().config(config);
         if let Some(program) = program {
             builder = builder.installed(program.to_owned()).any_pd_peer_port();
         }
-        if variant == Variant::ThreadsOf8Cores {
-            builder = builder.config(THREADS_OF_8_CORES);
-        }
-
-        match &certificates {
-            Some(certificates) => with_tls(builder, certificates.directory.path()),
-            None => Ok(builder),
-        }
+        builder
     };
 
     let mut cluster = Cluster {
-        servers: vec![tokio.block_on(builder()?.start())?],
+        servers: vec![tokio.block_on(builder().start())?],
     };
     while cluster.servers.len() < STORES {
-        tokio.block_on(cluster.add(builder()?))?;
+        tokio.block_on(cluster.add(builder()))?;
     }
 
     Ok(Stores {
         pd: cluster.pd(),
         servers: Servers::WithEmbeddedPd(cluster),
-        certificates,
         taken_background_cpu: Cell::default(),
     })
 }
@@ -358,7 +282,6 @@ fn start_tikv(
             _home: home,
         },
         pd,
-        certificates: None,
         taken_background_cpu: Cell::default(),
     })
 }

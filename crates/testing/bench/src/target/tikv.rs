@@ -83,18 +83,6 @@ impl Tikv {
         Tikv::start(tokio, env)?.loaded(tokio, env, keys)
     }
 
-    /// Like [`Tikv::start_loaded`], for a server without replication.
-    pub(crate) fn start_loaded_alone(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        keys: u64,
-    ) -> anyhow::Result<Tikv> {
-        let program = std::env::current_exe().context("failed to find the current executable")?;
-        let builder = TikvServer::builder().program(program, "serve-alone");
-        let server = tokio.block_on(builder.config(CONFIG).start())?;
-        Tikv::over(server, env, true)?.loaded(tokio, env, keys)
-    }
-
     /// Starts a server with one region and one batch of keys, which stay in its memtables.
     pub(crate) fn start_with_few_keys(
         tokio: &Runtime,

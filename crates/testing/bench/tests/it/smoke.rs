@@ -14,7 +14,6 @@ fn every_load_produces_a_result() {
     let mut lab = Lab::new(Settings::SMOKE, programs, Progress::silent()).unwrap();
     let names = [
         "idle-server",
-        "idle-connections",
         "batch-kv-get",
         "batch-raw-get",
         "kv-scan",
@@ -46,8 +45,8 @@ fn roles_and_encryption_produce_results() {
 
     let lines = run_scenario(&mut lab, "security-cost").unwrap();
 
-    // The other lines need the last release.
-    for line in &lines[..4] {
+    assert_eq!(lines.len(), 4);
+    for line in lines {
         assert!(line.value.is_some_and(|value| value > 0.0), "{line:?}");
     }
 }
@@ -119,11 +118,23 @@ fn locks_and_waiters_meet_their_memory_goals() {
 
 #[test]
 fn missing_baseline_is_not_measured() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
 
-    let lines = run_scenario(&mut lab, "batch-redis").unwrap();
-    assert_eq!(lines[0].verdict(), Verdict::NotMeasured);
-    assert!(lines[0].remark.contains("not installed"));
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
+    bench.args(["--mode", "smoke", "--only", "release-failover", "--out"]);
+    bench.arg(directory.path());
+    bench.env_remove("TIKV_RELEASED_SERVER");
+    assert!(bench.status().unwrap().success());
+
+    let json = std::fs::read_to_string(directory.path().join("latest.json")).unwrap();
+    let line = &Report::from_json(&json).unwrap().lines[0];
+    assert_eq!(line.verdict(), Verdict::NotMeasured);
+    assert_eq!(line.remark, "TIKV_RELEASED_SERVER is not set");
+}
+
+#[test]
+fn unknown_scenario_is_rejected() {
+    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
 
     assert!(run_scenario(&mut lab, "no-such").is_err());
 }
