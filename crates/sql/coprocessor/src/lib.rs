@@ -11,7 +11,7 @@ mod scan;
 mod task;
 mod wire;
 
-pub use job::turns::{TurnEnd, end_input, run_turn};
+pub use job::turns::TurnEnd;
 pub use job::{
     ANALYZE, CHECKSUM, DAG, Job, JobOptions, Output, PLAN_EXPANSION_MAX, Progress,
     QUICK_PLAN_BYTES_MAX, ScanPlan,

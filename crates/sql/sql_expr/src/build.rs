@@ -145,7 +145,7 @@ impl Builder<'_> {
 
             built = match innermost.unbuilt.pop() {
                 Some(bytes) => {
-                    let message = tipb::parse_within(&bytes, self.cx.bytes_left);
+                    let message = tipb::parse_within(&bytes, self.cx.plan_bytes_left);
                     self.begin(&message.map_err(Error::Plan)?)?
                 }
                 None => self.end_call()?,
@@ -156,7 +156,7 @@ impl Builder<'_> {
 
     /// Returns a leaf, or opens a call.
     fn begin(&mut self, message: &tipb::Expr) -> Result<Option<Expr>> {
-        self.cx.take_bytes(NODE_BYTES + message.get_val().len())?;
+        self.cx.charge_plan(NODE_BYTES + message.get_val().len())?;
 
         match message.get_tp() {
             ExprType::ScalarFunc => {}
@@ -210,7 +210,7 @@ impl Builder<'_> {
 }
 
 impl Expr {
-    /// Builds an expression over columns of the types `schema`, and charges it to `cx.bytes_left`.
+    /// Builds an expression over columns of the types `schema`, and charges it to `cx.plan_bytes_left`.
     ///
     /// # Errors
     ///

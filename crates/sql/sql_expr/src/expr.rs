@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use sql_types::{Column, Context, EvalType, FieldType, Meter, Result, Value};
+use sql_types::{Column, EvalType, FieldType, Meter, Result, Value};
 
 use crate::context::EvalContext;
 use crate::functions::logic::is_true;
@@ -54,27 +54,22 @@ impl Values<'_> {
     }
 
     /// Returns the results in order. Fails if a copy would exceed the memory limit.
-    pub fn into_column(self, cx: &mut Context) -> Result<Column> {
-        EvalContext::lend(cx, |cx| into_column(self, &mut cx.meter))
-    }
-}
+    pub fn into_column(self, meter: &mut Meter) -> Result<Column> {
+        if let Cow::Owned(column) = self.column {
+            return Ok(column);
+        }
 
-/// Like [`Values::into_column`], under a meter.
-pub fn into_column(values: Values<'_>, meter: &mut Meter) -> Result<Column> {
-    if let Cow::Owned(column) = values.column {
-        return Ok(column);
-    }
+        // The copy of a constant has its bytes once for each row.
+        let mut bytes = self.rows.len() * size_of::<u64>();
+        if self.column.byte_count() > 0 {
+            let lengths = self.indexes().map(|row| self.column.bytes(row).len());
+            bytes += lengths.sum::<usize>();
+        }
+        meter.reserve(bytes)?;
+        meter.work(bytes / 8)?;
 
-    // The copy of a constant has its bytes once for each row.
-    let mut bytes = values.rows.len() * size_of::<u64>();
-    if values.column.byte_count() > 0 {
-        let lengths = values.indexes().map(|row| values.column.bytes(row).len());
-        bytes += lengths.sum::<usize>();
+        Ok(self.column.gather(self.indexes()))
     }
-    meter.reserve(bytes)?;
-    meter.work(bytes / 8)?;
-
-    Ok(values.column.gather(values.indexes()))
 }
 
 /// Appends the results for a number of rows, given the values of the arguments.
@@ -137,53 +132,70 @@ impl Expr {
         }
     }
 
-    /// Evaluates it for `rows` of `input`, which has the types that it was built for.
+    /// Evaluates it for `rows` of `input`, which has the types that it was built for. The memory of
+    /// the results stays reserved.
+    ///
+    /// This recurses, so what it does beside that is in functions whose frames are gone by then.
     ///
     /// # Errors
     ///
     /// Fails with the error that TiDB would report for one of the rows.
     pub fn eval<'a>(
         &'a mut self,
-        cx: &mut Context,
+        cx: &mut EvalContext,
         input: &'a [Column],
         rows: &'a [u16],
     ) -> Result<Values<'a>> {
-        EvalContext::lend(cx, |cx| eval(self, cx, input, rows))
+        let bytes_left = cx.meter.bytes_left;
+
+        let results = match &mut self.node {
+            Node::Input(offset) => return borrowed(&input[*offset], rows),
+            Node::Constant(column) => return borrowed(column, &ZEROS[..rows.len()]),
+            Node::Lazy(lazy) => lazy.eval(cx, &mut self.args, &self.field_type, (input, rows)),
+            Node::Function(kernel) => {
+                let mut args = Vec::with_capacity(self.args.len());
+                for arg in &mut self.args {
+                    push_values(&mut args, arg.eval(cx, input, rows))?;
+                }
+                run_kernel(kernel, cx, &args, &self.field_type, rows.len())
+            }
+        };
+
+        // The results of the arguments are freed.
+        cx.meter.bytes_left = bytes_left;
+        owned(results, &mut cx.meter)
     }
 
     /// Returns those of `rows` for which it is true. Fails like [`Expr::eval`].
-    pub fn filter(&mut self, cx: &mut Context, input: &[Column], rows: &[u16]) -> Result<Vec<u16>> {
-        EvalContext::lend(cx, |cx| filter(self, cx, input, rows))
-    }
-}
+    pub fn filter(
+        &mut self,
+        cx: &mut EvalContext,
+        input: &[Column],
+        rows: &[u16],
+    ) -> Result<Vec<u16>> {
+        let bytes_left = cx.meter.bytes_left;
+        let is_integer = self.field_type.eval_type == EvalType::Int;
+        let values = self.eval(cx, input, rows)?;
+        let column = &*values.column;
 
-/// Like [`Expr::eval`], under a meter. The memory of the results stays reserved.
-///
-/// This recurses, so what it does beside that is in functions whose frames are gone by then.
-pub fn eval<'a>(
-    expr: &'a mut Expr,
-    cx: &mut EvalContext,
-    input: &'a [Column],
-    rows: &'a [u16],
-) -> Result<Values<'a>> {
-    let bytes_left = cx.meter.bytes_left;
-
-    let results = match &mut expr.node {
-        Node::Input(offset) => return borrowed(&input[*offset], rows),
-        Node::Constant(column) => return borrowed(column, &ZEROS[..rows.len()]),
-        Node::Lazy(lazy) => lazy.eval(cx, &mut expr.args, &expr.field_type, (input, rows)),
-        Node::Function(kernel) => {
-            let mut args = Vec::with_capacity(expr.args.len());
-            for arg in &mut expr.args {
-                push_values(&mut args, eval(arg, cx, input, rows))?;
-            }
-            run_kernel(kernel, cx, &args, &expr.field_type, rows.len())
+        // Each row is written, and stays if the count moves on. That needs no unpredictable branch.
+        let mut kept = vec![0; rows.len()];
+        let mut kept_count = 0;
+        for (row, result_row) in rows.iter().zip(values.indexes()) {
+            let passes = match is_integer {
+                // The word of NULL is 0.
+                true => column.word(result_row) != 0,
+                false => is_true(cx, &column.value(result_row))?,
+            };
+            kept[kept_count] = *row;
+            kept_count += usize::from(passes);
         }
-    };
+        kept.truncate(kept_count);
 
-    // The results of the arguments are freed.
-    cx.meter.bytes_left = bytes_left;
-    owned(results, &mut cx.meter)
+        cx.meter.bytes_left = bytes_left;
+        cx.meter.work(rows.len() * ROW_WORK)?;
+        Ok(kept)
+    }
 }
 
 fn borrowed<'a>(column: &'a Column, rows: &'a [u16]) -> Result<Values<'a>> {
@@ -221,35 +233,4 @@ fn owned(results: Result<Column>, meter: &mut Meter) -> Result<Values<'static>> 
         rows: all_rows(column.rows()),
         column: Cow::Owned(column),
     })
-}
-
-/// Like [`Expr::filter`], under a meter.
-pub fn filter(
-    expr: &mut Expr,
-    cx: &mut EvalContext,
-    input: &[Column],
-    rows: &[u16],
-) -> Result<Vec<u16>> {
-    let bytes_left = cx.meter.bytes_left;
-    let is_integer = expr.field_type.eval_type == EvalType::Int;
-    let values = eval(expr, cx, input, rows)?;
-    let column = &*values.column;
-
-    // Each row is written, and stays if the count moves on. That needs no unpredictable branch.
-    let mut kept = vec![0; rows.len()];
-    let mut kept_count = 0;
-    for (row, result_row) in rows.iter().zip(values.indexes()) {
-        let passes = match is_integer {
-            // The word of NULL is 0.
-            true => column.word(result_row) != 0,
-            false => is_true(cx, &column.value(result_row))?,
-        };
-        kept[kept_count] = *row;
-        kept_count += usize::from(passes);
-    }
-    kept.truncate(kept_count);
-
-    cx.meter.bytes_left = bytes_left;
-    cx.meter.work(rows.len() * ROW_WORK)?;
-    Ok(kept)
 }

@@ -5,7 +5,7 @@
 //! work and memory that are linear in the arguments. A function that needs more must charge that
 //! itself.
 
-use sql_types::{Column, EvalType, Meter, Result, value_buffer};
+use sql_types::{Column, EvalType, Meter, Result};
 
 use crate::call::Call;
 use crate::context::EvalContext;
@@ -57,7 +57,7 @@ fn for_each_row<R: Output>(
             args,
             position,
             cx: Some(cx),
-            out: Some(value_buffer(out)),
+            out: Some(out.value_buffer()),
         };
         evaluate(row).append_to(out)?;
 

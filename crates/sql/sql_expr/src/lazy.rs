@@ -5,7 +5,7 @@ use sql_types::{Column, EvalType, FieldType, Result, Value};
 
 use crate::call::Call;
 use crate::context::EvalContext;
-use crate::expr::{Expr, Node, Values, eval, into_column};
+use crate::expr::{Expr, Node, Values};
 
 /// The columns of a batch, and its selected rows.
 type Input<'a> = (&'a [Column], &'a [u16]);
@@ -66,7 +66,7 @@ impl Lazy {
             }
 
             let bytes_left = cx.meter.bytes_left;
-            let values = eval(arg, cx, input, &needed_rows);
+            let values = arg.eval(cx, input, &needed_rows);
             progress.take(role, values, cx, bytes_left)?;
         }
 
@@ -164,7 +164,7 @@ impl Progress {
             Role::Operand { decisive } => self.take_operand(&values, decisive),
             Role::Condition => self.take_condition(&values),
             Role::Consequence | Role::Alternative => {
-                let column = into_column(values, &mut cx.meter)?;
+                let column = values.into_column(&mut cx.meter)?;
                 if self.take_results(role, column) {
                     return Ok(());
                 }

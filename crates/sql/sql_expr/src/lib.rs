@@ -15,5 +15,5 @@ mod table;
 
 pub use build::DEPTH_MAX;
 pub use context::EvalContext;
-pub use expr::{BATCH_ROWS_MAX, Expr, Values, all_rows, eval, filter, into_column};
+pub use expr::{BATCH_ROWS_MAX, Expr, Values, all_rows};
 pub use table::signatures;

@@ -1,7 +1,7 @@
 //! The result types of SQL functions. `None` is NULL, and `()` is what the function has appended to
 //! its buffer.
 
-use sql_types::{Column, Decimal, Duration, EvalType, Result, Time, end_value};
+use sql_types::{Column, Decimal, Duration, EvalType, Result, Time};
 
 /// The result of a function.
 pub(crate) trait Output: 'static {
@@ -29,7 +29,7 @@ macro_rules! output {
     };
 }
 
-output! { (), None, |(), column| end_value(column) }
+output! { (), None, |(), column| column.end_value() }
 output! { bool, Some(EvalType::Int), |holds, column| column.push_word(holds.into()) }
 output! { i64, Some(EvalType::Int), |integer, column| column.push_word(integer as u64) }
 output! { u64, Some(EvalType::Int), |integer, column| column.push_word(integer) }

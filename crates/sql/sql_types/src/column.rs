@@ -170,17 +170,17 @@ impl Column {
         }
         copy
     }
-}
 
-/// Returns the buffer to which the next string, document or vector of a column is appended. It
-/// begins with the earlier values, which must not be changed.
-#[inline]
-pub fn value_buffer(column: &mut Column) -> &mut Vec<u8> {
-    &mut column.bytes
-}
+    /// Returns the buffer to which the next string, document or vector of a column is appended. It
+    /// begins with the earlier values, which must not be changed.
+    #[inline]
+    pub fn value_buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
 
-/// Makes a row of what was appended to [`value_buffer`].
-#[inline]
-pub fn end_value(column: &mut Column) {
-    column.push_word(column.bytes.len() as u64);
+    /// Makes a row of what was appended to [`Column::value_buffer`].
+    #[inline]
+    pub fn end_value(&mut self) {
+        self.push_word(self.bytes.len() as u64);
+    }
 }

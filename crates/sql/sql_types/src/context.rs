@@ -32,8 +32,8 @@ pub struct Context {
     pub warnings_max: usize,
     /// The number of all warnings.
     pub warning_count: u64,
-    /// The bytes that expressions may still produce for the current batch.
-    pub bytes_left: usize,
+    /// The bytes that the plan may still take while it is built. A `Meter` limits its evaluation.
+    pub plan_bytes_left: usize,
     /// The clock of the store.
     pub clock: Clock,
     /// The source of samples and UUIDs.
@@ -52,7 +52,7 @@ impl Context {
             warnings: Vec::new(),
             warnings_max: 64,
             warning_count: 0,
-            bytes_left: usize::MAX,
+            plan_bytes_left: usize::MAX,
             clock,
             rng,
             is_volatile: Cell::new(false),
@@ -105,19 +105,11 @@ impl Context {
         self.flags & (IN_INSERT | IN_LOAD_DATA) != 0
     }
 
-    /// Fails if a result of this size exceeds `bytes_left`.
-    #[inline]
-    pub fn check_size(&self, bytes: usize) -> Result<()> {
-        if bytes > self.bytes_left {
-            return Err(memory_limit_exceeded());
-        }
-        Ok(())
-    }
+    /// Charges a part of the plan to `plan_bytes_left`, or fails.
+    pub fn charge_plan(&mut self, bytes: usize) -> Result<()> {
+        let bytes_left = self.plan_bytes_left.checked_sub(bytes);
 
-    /// Takes from `bytes_left`, or fails.
-    pub fn take_bytes(&mut self, bytes: usize) -> Result<()> {
-        self.check_size(bytes)?;
-        self.bytes_left -= bytes;
+        self.plan_bytes_left = bytes_left.ok_or_else(memory_limit_exceeded)?;
         Ok(())
     }
 

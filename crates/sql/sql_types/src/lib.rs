@@ -18,7 +18,7 @@ pub mod time;
 mod value;
 
 pub use collation::Collation;
-pub use column::{Column, end_value, value_buffer};
+pub use column::Column;
 pub use context::Context;
 pub use decimal::Decimal;
 pub use error::{Error, Result, code};

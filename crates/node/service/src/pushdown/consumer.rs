@@ -2,10 +2,7 @@
 
 use std::task::{self, Poll};
 
-use coprocessor::{
-    Job, JobOptions, PLAN_EXPANSION_MAX, Progress, QUICK_PLAN_BYTES_MAX, TurnEnd, end_input,
-    run_turn,
-};
+use coprocessor::{Job, JobOptions, PLAN_EXPANSION_MAX, Progress, QUICK_PLAN_BYTES_MAX, TurnEnd};
 use futures::channel::mpsc::Sender;
 use kvproto::coprocessor::{KeyRange, Response};
 use sql_types::Pace;
@@ -92,7 +89,7 @@ impl Consumer {
             return Ok(Next::Finish);
         };
 
-        let progress = match run_turn(job, pace)? {
+        let progress = match job.run_turn(pace)? {
             TurnEnd::Paused => return Ok(Next::Turn),
             TurnEnd::NeedsOwnThread => return Ok(Next::TurnOnOwnThread),
             TurnEnd::Finished(_) if self.end.is_some() => return Ok(Next::Finish),
@@ -115,7 +112,7 @@ impl Consumer {
             Progress::PageFull => Some(End::PageFull),
             Progress::Done => Some(End::Complete),
         };
-        end_input(job);
+        job.end_input();
         self.try_turn(pace)
     }
 
@@ -199,7 +196,7 @@ impl TurnConsumer for Consumer {
         self.end = Some(End::Complete);
 
         if let JobState::Running(job) = &mut self.state {
-            end_input(job);
+            job.end_input();
         }
     }
 

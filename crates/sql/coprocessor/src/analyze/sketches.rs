@@ -57,7 +57,7 @@ impl FrequencySketch {
 
         let mut message = CMSketch::default();
         for _ in (0..depth).take_while(|_| width > 0) {
-            cx.take_bytes(size_of::<CMSketch>() + 4 * width)?;
+            cx.charge_plan(size_of::<CMSketch>() + 4 * width)?;
             message
                 .mut_rows()
                 .push_default()

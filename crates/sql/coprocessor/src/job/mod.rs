@@ -93,7 +93,7 @@ pub struct Job {
 
 /// Decodes a plan, or a part of one, within the memory that its statement has left.
 pub(crate) fn parse<M: Message>(statement: &Context, plan: &Bytes) -> Result<M> {
-    tipb::parse_within(plan, statement.bytes_left).map_err(Error::Plan)
+    tipb::parse_within(plan, statement.plan_bytes_left).map_err(Error::Plan)
 }
 
 fn build_task(
@@ -135,10 +135,10 @@ impl Job {
             .memory_max
             .saturating_add(plan.len() * PLAN_EXPANSION_MAX);
         let mut statement = Context::new(options.clock.clone(), options.rng.clone());
-        statement.bytes_left = plan_bytes_max;
+        statement.plan_bytes_left = plan_bytes_max;
 
         let task = build_task(&mut statement, kind, plan, &options)?;
-        let plan_bytes = plan_bytes_max - statement.bytes_left;
+        let plan_bytes = plan_bytes_max - statement.plan_bytes_left;
 
         Ok(Job {
             turns: Turns::new(&*task, plan_bytes, options.memory_max),
@@ -175,7 +175,7 @@ impl Job {
     /// Fails for a corrupt row, except in a DAG request, whose response has a field for errors.
     pub fn process(&mut self) -> Result<Progress> {
         loop {
-            if let TurnEnd::Finished(progress) = turns::run_turn(self, &Pace::Unlimited)? {
+            if let TurnEnd::Finished(progress) = self.run_turn(&Pace::Unlimited)? {
                 return Ok(progress);
             }
         }
@@ -202,7 +202,7 @@ impl Job {
 
     /// Processes the last rows. Fails like [`Job::process`].
     pub fn finish(mut self) -> Result<Output> {
-        turns::end_input(&mut self);
+        self.end_input();
         self.process()?;
 
         Ok(Output {

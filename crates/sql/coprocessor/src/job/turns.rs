@@ -41,7 +41,7 @@ const SPLIT_PLAN_BYTES_MAX: usize = 256 << 10;
 /// Why a turn has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TurnEnd {
-    /// All pushed rows are processed. After [`end_input`], the job can be finished.
+    /// All pushed rows are processed. After [`Job::end_input`], the job can be finished.
     Finished(Progress),
     /// The job needs another turn. [`Job::memory`] has what that may take.
     Paused,
@@ -204,55 +204,56 @@ impl Turns {
     }
 }
 
-/// Tells a job that no row follows. Its next turns also return what its operators hold.
-pub fn end_input(job: &mut Job) {
-    job.turns.is_input_over = true;
-}
+impl Job {
+    /// Tells the job that no row follows. Its next turns also return what its operators hold.
+    pub fn end_input(&mut self) {
+        self.turns.is_input_over = true;
+    }
 
-/// Processes the pushed rows for one turn. No row may be pushed until a turn has finished them.
-///
-/// # Errors
-///
-/// Fails like [`Job::process`].
-pub fn run_turn(job: &mut Job, pace: &Pace) -> Result<TurnEnd> {
-    job.begin_batch();
+    /// Processes the pushed rows for one turn. No row may be pushed until a turn has finished them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Job::process`].
+    pub fn run_turn(&mut self, pace: &Pace) -> Result<TurnEnd> {
+        self.begin_batch();
 
-    let turn_length = match pace {
-        Pace::Unlimited => Duration::MAX,
-        // Another attempt would only waste a time slice.
-        Pace::Shared(_) if job.turns.is_slow && !job.turns.steps.is_empty() => {
-            return Ok(TurnEnd::NeedsOwnThread);
-        }
-        Pace::Shared(_) => SHARED_TURN,
-        Pace::OwnThread(..) => OWN_THREAD_TURN,
-    };
-    job.turns.is_slow = false;
+        let turn_length = match pace {
+            Pace::Unlimited => Duration::MAX,
+            // Another attempt would only waste a time slice.
+            Pace::Shared(_) if self.turns.is_slow && !self.turns.steps.is_empty() => {
+                return Ok(TurnEnd::NeedsOwnThread);
+            }
+            Pace::Shared(_) => SHARED_TURN,
+            Pace::OwnThread(..) => OWN_THREAD_TURN,
+        };
+        self.turns.is_slow = false;
 
-    let began = job.cx.clock.now();
-    while let Some(step) = job.next_step() {
-        match job.run_step(step, pace) {
-            Ok(None) => {}
-            Ok(Some(end)) => return Ok(end),
-            Err(error) => {
-                job.turns.steps.clear();
-                job.task.fail(&job.cx, error)?;
+        let began = self.cx.clock.now();
+        while let Some(step) = self.next_step() {
+            match self.run_step(step, pace) {
+                Ok(None) => {}
+                Ok(Some(end)) => return Ok(end),
+                Err(error) => {
+                    self.turns.steps.clear();
+                    self.task.fail(&self.cx, error)?;
+                }
+            }
+
+            let may_have_more = !self.turns.steps.is_empty() || self.turns.is_input_over;
+            if may_have_more && self.cx.clock.now().saturating_duration_since(began) >= turn_length
+            {
+                return Ok(TurnEnd::Paused);
             }
         }
 
-        let may_have_more = !job.turns.steps.is_empty() || job.turns.is_input_over;
-        if may_have_more && job.cx.clock.now().saturating_duration_since(began) >= turn_length {
-            return Ok(TurnEnd::Paused);
+        if self.turns.has_begun_batch {
+            self.pairs.clear();
+            self.turns.end_batch(self.task.rows_wanted());
         }
+        Ok(TurnEnd::Finished(self.task.progress()))
     }
 
-    if job.turns.has_begun_batch {
-        job.pairs.clear();
-        job.turns.end_batch(job.task.rows_wanted());
-    }
-    Ok(TurnEnd::Finished(job.task.progress()))
-}
-
-impl Job {
     fn begin_batch(&mut self) {
         let rows = self.pairs.len();
         if self.turns.has_begun_batch || rows == 0 {

@@ -5,7 +5,7 @@
 //! the groups appear. Without input there is no row, even without GROUP BY.
 
 use hashbrown::HashMap;
-use sql_expr::{BATCH_ROWS_MAX, EvalContext, Expr, all_rows, eval};
+use sql_expr::{BATCH_ROWS_MAX, EvalContext, Expr, all_rows};
 use sql_types::{Column, Context, FieldType, Result};
 use tipb::{ExecType, Executor};
 
@@ -149,7 +149,7 @@ impl Operator for Aggregation {
         let keys = self.group_by.eval(cx, batch)?;
         let mut arg_values = Vec::with_capacity(self.args.len());
         for arg in &mut self.args {
-            let values = eval(arg, cx, &batch.columns, all_rows(batch.rows))?;
+            let values = arg.eval(cx, &batch.columns, all_rows(batch.rows))?;
 
             // MIN, MAX and FIRST may copy the value of every row into a group of its own.
             let bytes = super::keys::selected_bytes(&values);

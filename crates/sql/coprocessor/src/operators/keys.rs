@@ -1,6 +1,6 @@
 //! The expressions by which an operator sorts or groups, and their values as one key of bytes.
 
-use sql_expr::{EvalContext, Expr, Values, all_rows, eval};
+use sql_expr::{EvalContext, Expr, Values, all_rows};
 use sql_types::{Collation, Context, FieldType, Result, sort_word, write_sort_key};
 use tipb::ByItem;
 
@@ -72,7 +72,7 @@ impl Keys {
         let mut all_values = Vec::with_capacity(self.exprs.len());
 
         for expr in &mut self.exprs {
-            let values = eval(expr, cx, &batch.columns, all_rows(batch.rows))?;
+            let values = expr.eval(cx, &batch.columns, all_rows(batch.rows))?;
             cx.meter.work(batch.rows * KEY_WORK)?;
 
             // Any row may become a group or an entry, which keeps its key.

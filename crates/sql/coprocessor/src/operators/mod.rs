@@ -6,7 +6,7 @@ mod keys;
 mod limit;
 mod top_n;
 
-use sql_expr::{EvalContext, Expr, all_rows, eval, filter, into_column};
+use sql_expr::{EvalContext, Expr, all_rows};
 use sql_types::{Context, Error, FieldType, Result};
 use tipb::{ExecType, Executor};
 
@@ -113,7 +113,7 @@ impl Selection {
         let mut rows = all_rows(batch.rows).to_vec();
 
         for condition in &mut self.0 {
-            rows = filter(condition, cx, &batch.columns, &rows)?;
+            rows = condition.filter(cx, &batch.columns, &rows)?;
             if rows.is_empty() {
                 break;
             }
@@ -139,8 +139,8 @@ impl Operator for Projection {
 
         let mut columns = Vec::with_capacity(self.0.len());
         for expr in &mut self.0 {
-            let values = eval(expr, cx, &batch.columns, all_rows(rows))?;
-            columns.push(into_column(values, &mut cx.meter)?);
+            let values = expr.eval(cx, &batch.columns, all_rows(rows))?;
+            columns.push(values.into_column(&mut cx.meter)?);
         }
         Ok(Some(Batch { columns, rows }))
     }

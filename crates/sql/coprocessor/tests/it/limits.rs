@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use coprocessor::{Job, JobOptions, TurnEnd, end_input, run_turn};
+use coprocessor::{Job, JobOptions, TurnEnd};
 use protobuf::Message as _;
 use sql_scripts::{Plan, Table};
 use sql_types::Pace;
@@ -88,19 +88,15 @@ fn slow_filters() -> Vec<(&'static str, &'static str, String)> {
 fn slow_row_leaves_the_shared_thread_and_stops_when_it_is_cancelled() {
     for (columns, condition, row) in slow_filters() {
         let mut job = filter_job(columns, condition, &row, DEFAULT_MEMORY_MAX);
-        end_input(&mut job);
+        job.end_input();
 
         let shared = Pace::Shared(options().clock);
-        let mut ends = std::iter::repeat_with(|| run_turn(&mut job, &shared).unwrap());
+        let mut ends = std::iter::repeat_with(|| job.run_turn(&shared).unwrap());
         let end = ends.find(|end| *end != TurnEnd::Paused);
         assert_eq!(end, Some(TurnEnd::NeedsOwnThread), "{condition}");
 
         let cancelled = Pace::OwnThread(options().clock, Arc::new(AtomicBool::new(true)));
-        assert_eq!(
-            run_turn(&mut job, &cancelled),
-            Ok(TurnEnd::Paused),
-            "{condition}"
-        );
+        assert_eq!(job.run_turn(&cancelled), Ok(TurnEnd::Paused), "{condition}");
     }
 }
 
@@ -120,7 +116,7 @@ fn interrupted_batches_have_the_rows_and_warnings_of_whole_ones() {
 
     let mut pauses = 0;
     let shared = Pace::Shared(options().clock);
-    while run_turn(&mut job, &shared).unwrap() == TurnEnd::Paused {
+    while job.run_turn(&shared).unwrap() == TurnEnd::Paused {
         pauses += 1;
     }
     assert!(pauses >= 2, "{pauses}");
@@ -238,7 +234,7 @@ fn groups_take_no_more_memory_in_one_turn_than_the_job_has_announced() {
 
         let shared = Pace::Shared(options().clock);
         let allocations = allocation_counter::measure(|| {
-            let end = run_turn(&mut job, &shared).unwrap();
+            let end = job.run_turn(&shared).unwrap();
             assert!(matches!(end, TurnEnd::Paused | TurnEnd::NeedsOwnThread));
         });
         assert!(

@@ -2,7 +2,7 @@
 
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
 use sql_types::time::calendar::{day_number, days_in_month};
-use sql_types::time::{DAY, FSP_MAX, Kind, SECOND, is_date_only, number, with_zero_date};
+use sql_types::time::{DAY, FSP_MAX, Kind, SECOND, is_date_only, number};
 use sql_types::{
     Decimal, Duration, Error, EvalType, Result, Time, Value, code, push_display, real_text,
     trim_space,
@@ -144,7 +144,7 @@ impl Unit {
 
         // The year 0 has no dates: a day before `0001-01-01 10:00` is `0000-00-00 10:00`.
         if sum.year() == 0 {
-            sum = with_zero_date(sum);
+            sum = sum.with_zero_date();
         }
 
         let fsp = if sum.micros() > 0 { FSP_MAX } else { 0 };

@@ -1,7 +1,7 @@
 //! The JSON functions. A NULL document or path gives NULL, and a NULL value is JSON's null.
 
 use sql_types::json::{Document, Edit, JsonRef, Member, Path};
-use sql_types::{Error, Json, Meter, Result, Value, code, json};
+use sql_types::{Error, Meter, Result, Value, code, json};
 
 use crate::cache::Cache;
 use crate::call::Call;
@@ -354,7 +354,7 @@ pub(crate) fn is_valid_document(_: JsonRef<'_>) -> bool {
 }
 
 pub(crate) fn is_valid_text(text: &[u8]) -> bool {
-    Json::is_valid(text)
+    json::is_valid(text)
 }
 
 /// A value of any other type is not valid JSON, not even a number.

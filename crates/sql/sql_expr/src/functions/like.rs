@@ -4,7 +4,6 @@
 //! All others are matched character by character, which can cost the product of both lengths.
 
 use memchr::memmem::Finder;
-use sql_types::collation::ascii_folding;
 use sql_types::{Collation, Meter, Result, take_char};
 
 use crate::cache::Cache;
@@ -115,7 +114,7 @@ impl Pattern {
             });
         }
 
-        let folding = ascii_folding(collation).map(|table| Folding { table });
+        let folding = collation.ascii_folding().map(|table| Folding { table });
         let pieces = tokens
             .split(|token| *token == Token::AnyRun)
             .map(|piece| literal_piece(piece, collation, folding))

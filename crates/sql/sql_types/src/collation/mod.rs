@@ -168,14 +168,14 @@ impl Collation {
 
         weight == table.weights().of(b)
     }
-}
 
-/// Maps each ASCII character to the first one that it matches in LIKE, and every other byte to
-/// itself. Returns `None` if the collation distinguishes case.
-pub fn ascii_folding(collation: Collation) -> Option<&'static [u8; 256]> {
-    let table = collation.table.filter(|_| collation.ignores_case())?;
+    /// Maps each ASCII character to the first one that it matches in LIKE, and every other byte to
+    /// itself. Returns `None` if the collation distinguishes case.
+    pub fn ascii_folding(self) -> Option<&'static [u8; 256]> {
+        let table = self.table.filter(|_| self.ignores_case())?;
 
-    Some(&table.weights().ascii_folding)
+        Some(&table.weights().ascii_folding)
+    }
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ pub(super) struct Weights {
     /// The weight of each ASCII character. All have one length, so they compare as numbers. It is
     /// `None` for other bytes, and for characters that comparisons ignore.
     ascii: [Option<u16>; 256],
-    /// See [`ascii_folding`](super::ascii_folding).
+    /// See [`Collation::ascii_folding`](super::Collation::ascii_folding).
     pub(super) ascii_folding: [u8; 256],
 }
 

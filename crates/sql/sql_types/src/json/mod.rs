@@ -1,8 +1,8 @@
 //! JSON documents.
 //!
 //! Expressions read the binary form in place (`view`) and write new documents in that form
-//! (`build`), so their memory is that of their results. [`Json`] is a tree for other programs,
-//! which takes about thirty times as much.
+//! (`build`), so their memory is that of their results. [`Json`] is a tree, the model for the
+//! tests and the fuzzer, which takes about thirty times as much.
 
 mod build;
 mod contains;
@@ -16,6 +16,7 @@ mod select;
 #[cfg(test)]
 mod tests;
 mod tree;
+#[cfg(test)]
 mod tree_paths;
 mod view;
 
@@ -23,7 +24,7 @@ pub use build::{Document, check_depth, write_array, write_object, write_scalar};
 pub use contains::contains;
 pub use edit::{edit, remove};
 pub use merge::{merge_patch, merge_preserve};
-pub use parse::{check_syntax, parse, unescape};
+pub use parse::{check_syntax, is_valid, parse, unescape};
 pub use path::{Edit, Path};
 pub use print::print;
 pub use select::{find, select};

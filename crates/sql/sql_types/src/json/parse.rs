@@ -18,7 +18,7 @@ use crate::{Error, Result, code};
 const MEMBER_BYTES: usize = 96;
 
 /// Returns whether a text has the syntax of a document, however large its numbers are.
-pub(super) fn is_valid(text: &[u8]) -> bool {
+pub fn is_valid(text: &[u8]) -> bool {
     serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 

@@ -167,7 +167,7 @@ fn parse_members(text: &mut &[u8]) -> Option<Leg> {
         true => take_quoted(text)?,
         false => take_while(text, |byte| !is_space_byte(byte) && !b".[*".contains(&byte)),
     };
-    if !Json::is_valid(&[b"\"", escaped, b"\""].concat()) {
+    if !super::is_valid(&[b"\"", escaped, b"\""].concat()) {
         return None;
     }
 

@@ -93,11 +93,6 @@ impl Json {
         order.unwrap_or(Ordering::Equal)
     }
 
-    /// Returns whether a text has the syntax of a document, however large its numbers are.
-    pub fn is_valid(text: &[u8]) -> bool {
-        parse::is_valid(text)
-    }
-
     /// Parses a document.
     pub fn parse(text: &[u8]) -> Result<Json> {
         let mut document = Vec::new();

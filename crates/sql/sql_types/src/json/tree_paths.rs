@@ -62,7 +62,7 @@ fn add(legs: &[Leg], document: &mut Json, value: Json) {
 
 impl Path {
     /// Returns the values that it selects, each once.
-    pub fn select<'a>(&self, document: &'a Json) -> Vec<&'a Json> {
+    pub(super) fn select<'a>(&self, document: &'a Json) -> Vec<&'a Json> {
         let mut found = vec![document];
 
         for leg in &self.legs {
@@ -95,7 +95,7 @@ impl Path {
     }
 
     /// Changes a document. Nothing happens if the parent of the path does not exist.
-    pub fn edit(&self, document: &mut Json, edit: Edit, value: Json) -> Result<()> {
+    pub(super) fn edit(&self, document: &mut Json, edit: Edit, value: Json) -> Result<()> {
         // Repeated edits must not build a tree that overflows the stack before it is encoded.
         if self.legs.len() > 2 * DEPTH_MAX {
             return Err(too_deep());
@@ -111,7 +111,7 @@ impl Path {
     }
 
     /// Removes a value from a document, if it exists.
-    pub fn remove(&self, document: &mut Json) -> Result<()> {
+    pub(super) fn remove(&self, document: &mut Json) -> Result<()> {
         let (last_leg, parent_legs) = self.split_for_removal()?;
 
         match (last_leg, find_mut(parent_legs, document)) {

@@ -99,11 +99,6 @@ fn with_fraction(integer: i64, micros: i64, fsp: u8) -> Decimal {
     Decimal::new(total_micros / i128::from(unit_of(fsp)), fsp.min(FSP_MAX))
 }
 
-/// Returns a time with its year, month and day set to zero.
-pub fn with_zero_date(time: Time) -> Time {
-    Time(time.0 & !DATE_MASK)
-}
-
 /// The SQL type of a [`Time`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -322,6 +317,11 @@ impl Time {
         // The zero date is `0`, not `0.000`.
         let fsp = if self.is_zero() { 0 } else { self.fsp() };
         with_fraction(integer, self.micros(), fsp)
+    }
+
+    /// Returns this time with its year, month and day set to zero.
+    pub fn with_zero_date(self) -> Time {
+        Time(self.0 & !DATE_MASK)
     }
 }
 
