@@ -299,32 +299,6 @@ impl Lab {
         Ok(line.estimate(ratio, ""))
     }
 
-    /// Completes `line` with the median latency of A, whose goal is `limit` of the median latency
-    /// of B in the same round. Also returns the median latency of B.
-    pub(crate) fn compare_with_limit(
-        &mut self,
-        line: Line,
-        a: &Load<'_>,
-        b: &Load<'_>,
-        limit: impl Fn(f64) -> f64,
-    ) -> anyhow::Result<(Line, f64)> {
-        let (mut baselines, mut limits) = (Vec::new(), Vec::new());
-        let share = self.repeat(Some(Target::AtMost(1.0)), |lab, round| {
-            let (a, b) = lab.pair(&line.scenario, a, b, round)?;
-            let allowed = limit(b.median_us());
-            baselines.push(b.median_us());
-            limits.push(allowed);
-            Ok(a.median_us() / allowed)
-        })?;
-        let goal = Estimate::of(&limits).value;
-        let latency = Estimate {
-            value: share.value * goal,
-            ..share
-        };
-        let line = line.estimate(latency, "µs").target(Target::AtMost(goal));
-        Ok((line, Estimate::of(&baselines).value))
-    }
-
     /// Keeps a run for the report.
     pub(crate) fn record(&mut self, scenario: &str, load: &str, place: &str, sample: &Sample) {
         self.runs.push(Run {

@@ -130,11 +130,6 @@ impl Sample {
         self.server_cpu_us.map(|cpu| per(cpu, self.ops as f64))
     }
 
-    /// Returns the load generator's CPU time per operation, in microseconds.
-    pub fn client_cpu_us_per_op(&self) -> f64 {
-        per(self.client_cpu_us, self.ops as f64)
-    }
-
     /// Returns the median latency in microseconds.
     pub(crate) fn median_us(&self) -> f64 {
         self.latency_us.p50
@@ -210,7 +205,6 @@ mod tests {
         assert_eq!(sample.ops_per_second(), 500.0);
         assert_eq!(sample.items_per_second(), 2500.0);
         assert_eq!(sample.server_cpu_us_per_op(), Some(20.0));
-        assert_eq!(sample.client_cpu_us_per_op(), 5.0);
         assert!(sample.clone().clean().is_ok());
         let failed = Sample {
             errors: 1,

@@ -131,56 +131,6 @@ pub(crate) fn txn(tikv: &Rc<Tikv>, in_flight: usize) -> Load<'static> {
     })
 }
 
-/// How data are read and written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Access {
-    /// Without transactions.
-    Raw,
-    /// In transactions, each on one key.
-    Txn,
-}
-
-/// Reads and updates random keys. `updates` is the percentage of updates.
-pub(crate) fn mixed(
-    tikv: &Rc<Tikv>,
-    in_flight: usize,
-    access: Access,
-    updates: u64,
-) -> Load<'static> {
-    let tikv = tikv.clone();
-    let name = format!("{access:?}, {updates} % updates, {in_flight} in flight");
-    Load::new(name, move |timing| {
-        let stubs = tikv.connections.stubs(TikvClient::new);
-        let keyspace = tikv.keyspace.clone();
-        let op = move |number, random: &mut Random| {
-            let client = of(&stubs, number);
-            match (access, random.below(100) < updates) {
-                (Access::Raw, false) => {
-                    let sent = client.raw_get_async(&keyspace.raw_get(random));
-                    let checked = |response: anyhow::Result<_>| load::check_raw_get(&response?);
-                    response(sent).map(checked).boxed()
-                }
-                (Access::Raw, true) => {
-                    let sent = client.raw_put_async(&keyspace.raw_put(random));
-                    let checked = |response: anyhow::Result<_>| load::check_raw_put(&response?);
-                    response(sent).map(checked).boxed()
-                }
-                (Access::Txn, false) => {
-                    let sent = client.kv_get_async(&keyspace.kv_get(random));
-                    let checked = |response: anyhow::Result<_>| load::check_kv_get(&response?);
-                    response(sent).map(checked).boxed()
-                }
-                (Access::Txn, true) => {
-                    // The key is unique, so there are no conflicts.
-                    let keys = vec![key(b'w', random.next())];
-                    transaction(stubs.clone(), number, keyspace.clone(), keys).boxed()
-                }
-            }
-        };
-        load::closed_loop(&tikv.connections, in_flight, timing, Some(tikv.pid()), op)
-    })
-}
-
 pub(crate) fn timestamps(tikv: &Rc<Tikv>, streams: usize, batch: u32) -> Load<'static> {
     let tikv = tikv.clone();
     let name = format!("Tso, {streams} streams, {batch} per request");

@@ -70,14 +70,6 @@ impl Keyspace {
         }
     }
 
-    /// Returns a copy that writes values of this size.
-    pub(crate) fn with_values_of(&self, bytes: usize) -> Keyspace {
-        Keyspace {
-            value: Arc::new(Random::new(0).bytes(bytes)),
-            ..self.clone()
-        }
-    }
-
     pub(super) fn context(&self) -> kvrpcpb::Context {
         kvrpcpb::Context::clone(&self.context)
     }

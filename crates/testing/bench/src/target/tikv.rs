@@ -214,24 +214,12 @@ impl Tikv {
         self.server.pid()
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.server.client_address()
-    }
-
     pub(crate) fn ready_after(&self) -> Duration {
         self.server.ready_after()
     }
 
     pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
         self.server.resident_bytes()
-    }
-
-    /// Opens another connection and makes sure that it is there.
-    pub(crate) fn connection(&self, env: &Arc<Environment>) -> anyhow::Result<grpcio::Channel> {
-        let channel = connect(env, &self.address().to_string());
-        let health = kvproto::healthpb::HealthClient::new(channel.clone());
-        health.check(&kvproto::healthpb::HealthCheckRequest::default())?;
-        Ok(channel)
     }
 
     /// Returns the time spent in prewrites and commits.
