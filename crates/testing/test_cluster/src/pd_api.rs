@@ -5,13 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
 
-use crate::request;
+use crate::{Wait, request};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the document at a path below `/pd/api/v1/`.
 pub async fn get(pd: SocketAddr, path: &str) -> anyhow::Result<Value> {
@@ -38,21 +35,16 @@ pub async fn until<T>(
     path: &str,
     wanted: impl Fn(&Value) -> Option<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(POLL_INTERVAL);
+    let mut wait = Wait::up_to(TIMEOUT);
 
     loop {
-        ticks.tick().await;
-
         // PD fails some requests until the first store has bootstrapped the cluster.
         let document = get(pd, path).await;
         if let Some(found) = document.as_ref().ok().and_then(&wanted) {
             return Ok(found);
         }
-        ensure!(
-            Instant::now() < deadline,
-            "{path} still returns {document:?}"
-        );
+        ensure!(!wait.is_over(), "{path} still returns {document:?}");
+        wait.until_next_poll().await;
     }
 }
 

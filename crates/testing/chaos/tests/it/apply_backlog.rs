@@ -3,9 +3,8 @@
 use chaos::SlowDisk;
 use futures::future::join_all;
 use serde_json::{Value, json};
-use test_cluster::{PdServer, TikvServer, anonymous_bytes, get, request};
+use test_cluster::{PdServer, TikvServer, anonymous_bytes, get, request, until};
 use tikv_client::RawClient;
-use tokio::time::{Duration, Instant, interval};
 
 const MIB: usize = 1 << 20;
 const REGIONS: usize = 32;
@@ -26,18 +25,6 @@ const KEEP_WAL: &str = "[rocksdb]\n\
 const GROWTH_BYTES_MAX: u64 = 224 << 20;
 
 const WRITERS: usize = 4;
-const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-async fn until(goal: &str, mut is_reached: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    let mut ticks = interval(POLL_INTERVAL);
-
-    while !is_reached().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {goal}");
-        ticks.tick().await;
-    }
-}
 
 async fn post(pd: &PdServer, path: &str, body: Value) {
     let body = body.to_string();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{PdServer, PollPauses, SmallDisk, TikvServer, allocated_bytes, get, request};
+use test_cluster::{PdServer, SmallDisk, TikvServer, Wait, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
@@ -122,8 +122,7 @@ async fn replica_status(server: &TikvServer, region_id: u64) -> Value {
 
 /// Waits until a store has truncated the Raft log of a region beyond `index`.
 async fn until_truncated_beyond(server: &TikvServer, region_id: u64, index: u64) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(TIMEOUT);
 
     loop {
         let status = replica_status(server, region_id).await;
@@ -132,8 +131,7 @@ async fn until_truncated_beyond(server: &TikvServer, region_id: u64, index: u64)
             return;
         }
 
-        assert!(Instant::now() < deadline, "no log GC: {status}");
-        pauses.pause().await;
+        wait.pause(format!("no log GC: {status}")).await;
     }
 }
 

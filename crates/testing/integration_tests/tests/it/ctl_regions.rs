@@ -5,9 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{PdServer, PollPauses, TikvServer, binaries, request};
-use test_tools::tier::time_limit;
-use tokio::time::Instant;
+use test_cluster::{PdServer, TikvServer, Wait, binaries, request};
 
 use crate::pd_ctl::Admin;
 
@@ -58,15 +56,13 @@ impl Ctl {
 
     /// Polls the region of a key until a condition holds.
     async fn until(&self, key: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut pauses = PollPauses::start();
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
             let region = self.region(key);
             if is_so(&region) {
                 return region;
             }
-            assert!(Instant::now() < deadline, "{region}");
-            pauses.pause().await;
+            wait.pause(&region).await;
         }
     }
 }

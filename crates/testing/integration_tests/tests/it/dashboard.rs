@@ -11,9 +11,8 @@ use grpcio::{ChannelBuilder, Environment};
 use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, TikvServer, binaries, get, request};
+use test_cluster::{Cluster, Process, TikvServer, Wait, binaries, get, request};
 use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const OVERVIEW: &str = "/dashboard/overview.json";
@@ -27,16 +26,14 @@ const CHROMIUM_FLAGS: &str = "--headless --no-sandbox --disable-gpu --disable-qu
 
 /// Polls the overview until `holds` is true for it.
 async fn overview_when(pd: SocketAddr, holds: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(50));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
-        ticks.tick().await;
         let response = get(pd, OVERVIEW).await.unwrap();
         let overview = serde_json::from_str(&response.body).unwrap();
         if response.status == 200 && holds(&overview) {
             return overview;
         }
-        assert!(Instant::now() < deadline, "{}", response.body);
+        wait.pause(response.body).await;
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{PdServer, TikvServer, binaries, free_address};
+use test_cluster::{PdServer, TikvServer, Wait, binaries, free_address};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::{Instant, interval};
@@ -73,15 +73,13 @@ impl Ctl {
 
     /// Polls the leaders until a condition holds.
     async fn until_leaders(&self, what: &str, is_so: impl Fn(&[(u64, u64)]) -> bool) {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut ticks = interval(Duration::from_millis(100));
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
             let leaders = self.leaders().await;
             if is_so(&leaders) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{what}: {leaders:?}");
-            ticks.tick().await;
+            wait.pause(format!("{what}: {leaders:?}")).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDestroyRangeRequest};
 use test_case::test_case;
-use test_cluster::{SmallDisk, TikvServer};
+use test_cluster::{SmallDisk, TikvServer, Wait};
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
@@ -81,15 +81,13 @@ impl Writer {
 
     /// Retries until a write is accepted.
     async fn until_accepted(&mut self) {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut tries = tokio::time::interval(Duration::from_millis(100));
+        let mut wait = Wait::up_to(TIMEOUT);
         while let Some(error) = self.write().await {
             assert!(
                 error.has_disk_full() || error.has_undetermined_result(),
                 "{error:?}"
             );
-            assert!(Instant::now() < deadline, "still rejected: {error:?}");
-            tries.tick().await;
+            wait.pause(format!("still rejected: {error:?}")).await;
         }
     }
 
@@ -99,8 +97,7 @@ impl Writer {
 
     /// Deletes keys one by one. A small disk may briefly be full during a compaction.
     async fn delete_if(&mut self, is_deleted: impl Fn(u32) -> bool) {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut tries = tokio::time::interval(Duration::from_millis(100));
+        let mut wait = Wait::up_to(TIMEOUT);
         for number in self
             .acknowledged
             .extract_if(.., |number| is_deleted(*number))
@@ -112,8 +109,7 @@ impl Writer {
                     Outcome::Region(error) if error.has_disk_full() => {}
                     outcome => panic!("{number}: {outcome:?}"),
                 }
-                assert!(Instant::now() < deadline, "{number} cannot be deleted");
-                tries.tick().await;
+                wait.pause(format!("{number} cannot be deleted")).await;
             }
         }
     }

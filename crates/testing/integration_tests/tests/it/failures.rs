@@ -4,10 +4,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, PollPauses, ServerBuilder, SmallDisk, TikvServer, binaries, pd_api};
-use test_tools::tier::time_limit;
+use test_cluster::{Cluster, ServerBuilder, SmallDisk, TikvServer, Wait, binaries, pd_api};
 use tikv_client::RawClient;
-use tokio::time::Instant;
 
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};
@@ -30,16 +28,14 @@ async fn healthy_cluster() -> Cluster {
 
 /// Waits until `status` exits with `code`.
 async fn wait_for_status(cluster: &Cluster, code: i32) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(TIMEOUT);
 
     loop {
         let output = ctl_on(cluster, "status");
         if output.status.code() == Some(code) {
             return;
         }
-        assert!(Instant::now() < deadline, "not {code}: {}", text(&output));
-        pauses.pause().await;
+        wait.pause(format!("not {code}: {}", text(&output))).await;
     }
 }
 
@@ -95,11 +91,9 @@ pub(crate) fn text(output: &Output) -> String {
 }
 
 pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(TIMEOUT);
     while !is_so() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        pauses.pause().await;
+        wait.pause(format!("not in time: {what}")).await;
     }
 }
 

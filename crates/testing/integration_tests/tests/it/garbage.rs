@@ -8,10 +8,10 @@ use kvproto::pdpb::{
     AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader,
     UpdateServiceGCSafePointRequest,
 };
-use test_cluster::{TikvServer, allocated_bytes, get, request};
+use test_cluster::{TikvServer, Wait, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
-use tokio::time::{Instant, interval};
+use tokio::time::interval;
 
 use crate::clients::{self, begin, read, timestamp, write};
 use crate::wire::{Wire, pd_client, put};
@@ -50,15 +50,13 @@ fn value_of(version: usize) -> String {
 }
 
 async fn until_gone(wire: &Wire, key: &str, left: (usize, usize)) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(200));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
-        ticks.tick().await;
         let found = stored(wire, key).await;
         if found == left {
             return;
         }
-        assert!(Instant::now() < deadline, "{key}: {found:?} left");
+        wait.pause(format!("{key}: {found:?} left")).await;
     }
 }
 
@@ -150,15 +148,13 @@ async fn gc_removes_old_versions_without_any_client() {
     assert!(output.unwrap().parse::<u64>().unwrap() > first);
 
     // The space is reclaimed: only the newest versions and the WAL remain.
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(200));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
-        ticks.tick().await;
         let files = sst_bytes(&server);
         if files < (2 * KEYS * VALUE) as u64 {
             break;
         }
-        assert!(Instant::now() < deadline, "{files} bytes of files");
+        wait.pause(format!("{files} bytes of files")).await;
     }
 
     // A restarted server enforces the safe point from its first request.
@@ -249,11 +245,9 @@ async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
         wire.response(&request).await.get_info().get_writes().len()
     };
     let until = async |keyspace: u32, left: usize| {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut ticks = interval(Duration::from_millis(200));
+        let mut wait = Wait::up_to(TIMEOUT);
         while stored(keyspace).await != left {
-            ticks.tick().await;
-            assert!(Instant::now() < deadline, "keyspace {keyspace}");
+            wait.pause(format!("keyspace {keyspace}")).await;
         }
     };
     until(0, 1).await;
@@ -291,16 +285,14 @@ async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
     let pd = server.pd_endpoints()[0].parse().unwrap();
     let raw = clients::raw(&server).await.with_cf(ColumnFamily::Lock);
     raw.put("no lock".to_owned(), "v".to_owned()).await.unwrap();
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(200));
+    let mut wait = Wait::up_to(TIMEOUT);
     let says = |word: &str| {
         server.log().lines().any(|line| {
             line.contains("invalid lock in the lock column family") && line.contains(word)
         })
     };
     while !(says("[key=\"no lock\"]") && says("a raw delete")) {
-        ticks.tick().await;
-        assert!(Instant::now() < deadline, "{}", server.log_tail());
+        wait.pause(server.log_tail()).await;
     }
     let safe_point = async || {
         let reply = get(pd, "/pd/api/v1/gc/safepoint").await.unwrap();
@@ -310,8 +302,7 @@ async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
     assert_eq!(safe_point().await, 0);
     raw.delete("no lock".to_owned()).await.unwrap();
     while safe_point().await == 0 {
-        ticks.tick().await;
-        assert!(Instant::now() < deadline, "{}", server.log_tail());
+        wait.pause(server.log_tail()).await;
     }
     // Errors in the log are expected here.
     server.kill().unwrap();

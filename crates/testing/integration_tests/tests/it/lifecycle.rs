@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, EnvBuilder};
 use kvproto::healthpb::{HealthCheckRequest, HealthCheckResponse_ServingStatus, HealthClient};
-use test_cluster::{PdServer, Process, TikvServer, binaries, free_address, get};
+use test_cluster::{PdServer, Process, TikvServer, Wait, binaries, free_address, get};
 use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::clients::{self, read, timestamp, write};
 
@@ -64,11 +63,9 @@ async fn clients_survive_a_restart() {
         Some(b"1".to_vec())
     );
     // The client opens its stream of timestamps again only when the old one is a second old.
-    let deadline = Instant::now() + time_limit(Duration::from_secs(20));
-    let mut ticks = tokio::time::interval(Duration::from_millis(50));
+    let mut wait = Wait::up_to(Duration::from_secs(20));
     while let Err(error) = client.current_timestamp().await {
-        assert!(Instant::now() < deadline, "{error:?}");
-        ticks.tick().await;
+        wait.pause(format!("{error:?}")).await;
     }
     assert_eq!(read(&client, "txn").await.as_deref(), Some("1"));
     server.stop().await.unwrap();

@@ -9,10 +9,9 @@ use kvproto::kvrpcpb::{
     PrewriteResponse,
 };
 use serde_json::Value;
-use test_cluster::{PdServer, TikvServer, get};
-use test_tools::tier::time_limit;
+use test_cluster::{PdServer, TikvServer, Wait, get};
 use tikv_client::{CheckLevel, TimestampExt, TransactionClient, TransactionOptions};
-use tokio::time::{Instant, interval};
+use tokio::time::interval;
 
 use crate::clients::{self, read, timestamp, write};
 use crate::wire::{Outcome, Wire, put};
@@ -47,15 +46,13 @@ async fn points(pd: SocketAddr) -> Points {
 }
 
 async fn until(pd: SocketAddr, what: &str, reached: impl Fn(Points) -> bool) -> Points {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(200));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
-        ticks.tick().await;
         let points = points(pd).await;
         if reached(points) {
             return points;
         }
-        assert!(Instant::now() < deadline, "{what}: {points:?}");
+        wait.pause(format!("{what}: {points:?}")).await;
     }
 }
 

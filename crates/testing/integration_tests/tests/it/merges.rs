@@ -4,10 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, TikvServer};
-use test_tools::tier::time_limit;
+use test_cluster::{Cluster, TikvServer, Wait};
 use tikv_client::Backoff;
-use tokio::time::{Instant, interval};
+use tokio::time::interval;
 
 use crate::clients;
 use crate::pd_ctl::Admin;
@@ -166,11 +165,9 @@ async fn merge_by_hand_needs_neighbours_in_one_keyspace() {
     }
     assert!(cluster.servers.iter().all(|it| has_format(it, 2)));
     // PD rejects the request while it balances the leader of one of the regions.
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(100));
+    let mut wait = Wait::up_to(TIMEOUT);
     while let Err(error) = admin.http(&merge(ids[2], ids[1])).await {
-        assert!(Instant::now() < deadline, "{error}");
-        ticks.tick().await;
+        wait.pause(&error).await;
     }
     until_regions(&admin, FIRST_REGIONS + SPLITS - 1).await;
     let merged = admin.send(&format!("GET v1/region/id/{}", ids[1])).await;

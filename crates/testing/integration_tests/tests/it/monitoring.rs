@@ -11,11 +11,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, TikvServer, free_address, get, request};
-use test_tools::tier::time_limit;
+use test_cluster::{Cluster, Process, TikvServer, Wait, free_address, get, request};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
-use tokio::time::{Instant, interval};
 
 use crate::clients;
 
@@ -31,12 +29,10 @@ const SOON: Duration = Duration::from_secs(8);
 
 /// Polls until `check` succeeds, and fails with its last error after `timeout`.
 async fn until<E: Debug>(timeout: Duration, what: &str, check: impl AsyncFn() -> Result<(), E>) {
-    let deadline = Instant::now() + time_limit(timeout);
-    let mut ticks = interval(Duration::from_millis(250));
+    let mut wait = Wait::up_to(timeout);
 
     while let Err(error) = check().await {
-        assert!(Instant::now() < deadline, "{what}: {error:#?}");
-        ticks.tick().await;
+        wait.pause(format!("{what}: {error:#?}")).await;
     }
 }
 

@@ -4,8 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::json;
-use test_cluster::{TikvServer, get, request};
-use test_tools::tier::time_limit;
+use test_cluster::{TikvServer, Wait, get, request};
 
 use crate::clients;
 use crate::failures::eventually;
@@ -74,20 +73,15 @@ async fn shorter_interval_advances_the_resolved_timestamp_at_once() {
     set(&server, "resolved-ts.advance-ts-interval", "50ms").await;
 
     let pd = server.pd_endpoints()[0].parse().unwrap();
-    let passes_now = async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(20));
-        loop {
-            ticks.tick().await;
-            let body = get(pd, "/pd/api/v1/min-resolved-ts").await.unwrap().body;
-            let report: serde_json::Value = serde_json::from_str(&body).unwrap();
-            if report["min_resolved_ts"].as_u64() > Some(now) {
-                break;
-            }
+    let mut wait = Wait::up_to(Duration::from_mins(1));
+    loop {
+        let body = get(pd, "/pd/api/v1/min-resolved-ts").await.unwrap().body;
+        let report: serde_json::Value = serde_json::from_str(&body).unwrap();
+        if report["min_resolved_ts"].as_u64() > Some(now) {
+            break;
         }
-    };
-    tokio::time::timeout(time_limit(Duration::from_secs(60)), passes_now)
-        .await
-        .unwrap();
+        wait.pause(body).await;
+    }
 }
 
 #[tokio::test]

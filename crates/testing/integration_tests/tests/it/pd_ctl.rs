@@ -8,9 +8,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{ServerBuilder, TikvServer, request};
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
+use test_cluster::{ServerBuilder, TikvServer, Wait, request};
+use tokio::time::interval;
 
 /// Elections within 1 to 2 s, and frequent heartbeats.
 pub(crate) const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\
@@ -86,14 +85,12 @@ impl Admin {
         path: &str,
         is_so: impl Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut ticks = interval(Duration::from_millis(50));
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
-            ticks.tick().await;
             let body = self.http(&format!("GET {path}")).await;
             match body.as_ref().map(|it| it.parse()) {
                 Ok(Ok(value)) if is_so(&value) => return value,
-                _ => assert!(Instant::now() < deadline, "{what}: {body:?}"),
+                _ => wait.pause(format!("{what}: {body:?}")).await,
             }
         }
     }

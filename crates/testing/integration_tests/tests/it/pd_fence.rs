@@ -1,9 +1,11 @@
 //! The fence and the import of `pd-server`, as `tikv-ctl take-over` and `hand-back` use them.
 //! `takeover` of `tidb_tests` runs those commands, which need TiKV's PD.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use test_case::test_case;
-use test_cluster::{PdServer, Response, TikvServer, free_address, pd_api, request};
+use test_cluster::{PdServer, Response, TikvServer, Wait, free_address, pd_api, request};
 
 use crate::pd_members::{Client, start};
 
@@ -18,18 +20,17 @@ async fn send(pd: &PdServer, method: &str, path: &str, body: &Value) -> Response
 
 /// Sends a request for the fence to the leader, and returns its status code.
 async fn change_fence(pds: &[PdServer], method: &str, token: u64) -> u16 {
-    let mut pauses = test_cluster::PollPauses::start();
+    let mut wait = Wait::up_to(Duration::from_mins(1));
 
-    for _ in 0..300 {
+    loop {
         for pd in pds {
             let response = send(pd, method, &format!("fence/{token}"), &Value::Null).await;
             if response.status != 503 {
                 return response.status;
             }
         }
-        pauses.pause().await;
+        wait.pause("no member has become the leader").await;
     }
-    panic!("no member has become the leader");
 }
 
 async fn assert_fenced(client: &Client) {

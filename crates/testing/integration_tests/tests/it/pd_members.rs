@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, WriteFlags};
 use kvproto::pdpb::{AllocIDRequest, GetMembersRequest, GetMembersResponse, PdClient, TsoRequest};
-use test_cluster::{PdServer, TikvServer, request};
+use test_cluster::{PdServer, TikvServer, Wait, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
@@ -100,21 +100,18 @@ impl Client {
 
     /// Retries until PD returns a timestamp and an id.
     pub(crate) async fn until_served(&self) -> (u64, u64) {
-        let begun = Instant::now();
-        let mut ticks = interval(Duration::from_millis(20));
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
             match (self.timestamp().await, self.id().await) {
                 (Ok(ts), Ok(id)) => return (ts, id),
-                (ts, id) => assert!(begun.elapsed() < time_limit(TIMEOUT), "{ts:?} {id:?}"),
+                (ts, id) => wait.pause(format!("{ts:?} {id:?}")).await,
             }
-            ticks.tick().await;
         }
     }
 
     /// Waits until PD lists these members with a leader among them.
     pub(crate) async fn until_members_are(&self, names: &[&str]) -> String {
-        let begun = Instant::now();
-        let mut ticks = interval(Duration::from_millis(20));
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
             let known = self.members().await;
             let mut found: Vec<&str> = known.get_members().iter().map(|it| it.get_name()).collect();
@@ -123,8 +120,7 @@ impl Client {
             if found == names && names.contains(&leader) {
                 return leader.to_owned();
             }
-            assert!(begun.elapsed() < time_limit(TIMEOUT), "{known:?}");
-            ticks.tick().await;
+            wait.pause(format!("{known:?}")).await;
         }
     }
 }

@@ -11,10 +11,9 @@ use std::time::Duration;
 use serde_json::Value;
 use signal_hook::consts::SIGHUP;
 use tempfile::TempDir;
-use test_cluster::{Process, binaries, ports_in_a_row};
+use test_cluster::{Process, Wait, binaries, ports_in_a_row};
 use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
-use tokio::time::{Instant, interval};
 
 use crate::clients;
 
@@ -23,7 +22,6 @@ const HTTP_API_PAGE: &str = include_str!("../../../../../docs/programs/http-api.
 /// The ports of a playground of three servers.
 const PORTS: usize = 29;
 const TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the README's first fenced block of one language.
 fn block(language: &str) -> &'static str {
@@ -82,19 +80,15 @@ fn assert_documented(documented: &str, printed: &str) {
 
 /// Waits for the first line of the playground's output that satisfies `is_wanted`.
 pub(crate) async fn wait_for_line(playground: &mut Process, is_wanted: fn(&str) -> bool) -> String {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(POLL_INTERVAL);
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
-        ticks.tick().await;
         let log = playground.log();
         if let Some(line) = log.lines().find(|line| is_wanted(line)) {
             return line.to_owned();
         }
         assert_eq!(playground.exit_status().unwrap(), None, "{log}");
-        assert!(
-            Instant::now() < deadline,
-            "the playground is not ready: {log}"
-        );
+        wait.pause(format!("the playground is not ready: {log}"))
+            .await;
     }
 }
 
@@ -231,16 +225,13 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     let mut kill = Command::new("/bin/sh");
     kill.args(["-c", &format!("kill -9 {}", pids[0])]);
     assert!(kill.status().unwrap().success());
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(POLL_INTERVAL);
+    let mut wait = Wait::up_to(TIMEOUT);
     // `tikv-client` fails while its cached leader is the dead server.
     while let Err(error) = put_and_get(&pds, "without one").await {
-        assert!(Instant::now() < deadline, "no new leader: {error}");
-        ticks.tick().await;
+        wait.pause(format!("no new leader: {error}")).await;
     }
     while !playground.log().contains("tikv-1 restarted") {
-        assert!(Instant::now() < deadline, "{}", playground.log());
-        ticks.tick().await;
+        wait.pause(playground.log()).await;
     }
 
     playground.terminate().unwrap();

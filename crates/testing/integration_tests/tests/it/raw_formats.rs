@@ -8,10 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvproto::kvrpcpb::{RawPutRequest, RawScanRequest, UnsafeDestroyRangeRequest};
-use test_cluster::{TikvServer, get};
-use test_tools::tier::time_limit;
+use test_cluster::{TikvServer, Wait, get};
 use tikv_client::{Key, KvPair, RawClient};
-use tokio::time::{Instant, interval};
 
 use crate::clients::{self, begin, owned, read, texts, write};
 use crate::wire::{Outcome, Wire};
@@ -31,11 +29,9 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 async fn until_gone(client: &RawClient, key: &str) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(50));
+    let mut wait = Wait::up_to(TIMEOUT);
     while client.get(bytes(key)).await.unwrap().is_some() {
-        assert!(Instant::now() < deadline, "{key} does not expire");
-        ticks.tick().await;
+        wait.pause(format!("{key} does not expire")).await;
     }
 }
 

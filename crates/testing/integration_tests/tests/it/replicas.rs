@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use kvproto::metapb::{PeerRole, Region};
 use kvproto::pdpb::{GetAllStoresRequest, GetMembersRequest, PdClient, ScanRegionsRequest};
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
+use test_cluster::Wait;
 
 use crate::wire::pd_client_at;
 
@@ -47,15 +46,13 @@ pub(crate) async fn until(
     is_so: impl Fn(&Region, &str) -> bool,
 ) {
     let pd = pd_client_at(endpoint);
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(100));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
         // The PD leader may be changing.
         let regions = match regions(&pd).await {
             Ok(regions) => regions,
             Err(error) => {
-                assert!(Instant::now() < deadline, "{what}: {error}");
-                ticks.tick().await;
+                wait.pause(format!("{what}: {error}")).await;
                 continue;
             }
         };
@@ -66,11 +63,8 @@ pub(crate) async fn until(
             return;
         }
         let found = regions.len();
-        assert!(
-            Instant::now() < deadline,
-            "{what}: {found} regions, {missing:?}"
-        );
-        ticks.tick().await;
+        wait.pause(format!("{what}: {found} regions, {missing:?}"))
+            .await;
     }
 }
 

@@ -10,16 +10,14 @@ use kvproto::kvrpcpb::{APIVersion, Context, RawPutRequest};
 use kvproto::metapb::Region;
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, GetStoreRequest, PdClient};
 use protobuf::Message as _;
+use test_cluster::Wait;
 use test_support::bytes_rpc;
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
 
 use crate::wire::{Outcome, Rpc, pd_client_at};
 
 /// Timeout for a request with all its retries.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A region, with the request context and the address of its leader.
 struct Route {
@@ -61,14 +59,12 @@ impl Router {
         // Only API V1 uses raw keys as region boundaries without encoding them.
         let is_plain = self.version != APIVersion::V2 && R::PATH.contains("/Raw");
         let key = if is_plain { key.to_vec() } else { encode(key) };
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut ticks = interval(RETRY_INTERVAL);
+        let mut wait = Wait::up_to(TIMEOUT);
         loop {
             match self.attempt(&key, &mut request).await {
                 Ok(response) => return response,
-                Err(error) => assert!(Instant::now() < deadline, "{}: {error}", R::PATH),
+                Err(error) => wait.pause(format!("{}: {error}", R::PATH)).await,
             }
-            ticks.tick().await;
         }
     }
 

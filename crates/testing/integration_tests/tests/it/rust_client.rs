@@ -11,9 +11,8 @@ use client::{Client, Config, Error, ReadFrom, Scan, TransactionOptions, Ttl};
 use futures::TryStreamExt as _;
 use futures::future::{join, try_join_all};
 use serde_json::json;
-use test_cluster::{Cluster, TikvServer, free_address, get, request};
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
+use test_cluster::{Cluster, TikvServer, free_address, get, request, until};
+use tokio::time::interval;
 
 use crate::router::encode;
 
@@ -30,16 +29,6 @@ pub(crate) async fn split_at(pd: &str, keys: &[&str]) {
     let path = "/pd/api/v1/regions/split";
     let response = request(pd.parse().unwrap(), "POST", path, &[], body.as_bytes()).await;
     assert_eq!(response.unwrap().status, 200);
-}
-
-async fn until(goal: &str, mut is_reached: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(20));
-
-    while !is_reached().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {goal}");
-        ticks.tick().await;
-    }
 }
 
 async fn increment(client: &Client, keys: [&str; 2]) -> client::Result<()> {

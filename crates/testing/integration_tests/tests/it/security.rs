@@ -14,12 +14,12 @@ use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Environment,
 use kvproto::kvrpcpb;
 use kvproto::tikvpb::TikvClient;
 use tempfile::TempDir;
-use test_cluster::{PdServer, TikvServer, Trust, binaries, get, request};
+use test_cluster::{PdServer, TikvServer, Trust, Wait, binaries, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{Config, RawClient, TransactionClient};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval};
+use tokio::time::interval;
 
 use crate::clients;
 use crate::failures::{eventually, text};
@@ -203,8 +203,7 @@ async fn a_standalone_pd_uses_tls_too() {
         .unwrap();
     // PD also connects to the store's port, to scan for locks.
     let certified = site.certified();
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(200));
+    let mut wait = Wait::up_to(TIMEOUT);
     loop {
         let path = "/pd/api/v1/gc/safepoint";
         let response = certified.get(pd.address(), path).await.unwrap();
@@ -212,8 +211,7 @@ async fn a_standalone_pd_uses_tls_too() {
         if points["gc_safe_point"].as_u64().unwrap() > 0 {
             break;
         }
-        assert!(Instant::now() < deadline, "{}", response.body);
-        ticks.tick().await;
+        wait.pause(response.body).await;
     }
     server.stop().await.unwrap();
     pd.stop().await.unwrap();

@@ -10,9 +10,7 @@ use futures::TryStreamExt as _;
 use integration_tests::go;
 use kvproto::kvrpcpb::{APIVersion, ScanLockRequest};
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, binaries, request};
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
+use test_cluster::{Cluster, Process, Wait, binaries, request};
 
 use crate::router::Router;
 use crate::rust_client::split_at;
@@ -42,17 +40,15 @@ impl Teller {
         command.env("PD_ADDR", endpoints);
         let mut process = Process::spawn_command(self.name, command, log).unwrap();
 
-        let deadline = Instant::now() + time_limit(ROUND_TIMEOUT);
-        let mut ticks = interval(Duration::from_millis(20));
+        let mut wait = Wait::up_to(ROUND_TIMEOUT);
         while process.log().matches("committed\n").count() < 5 {
-            assert!(Instant::now() < deadline, "{}", process.log_tail());
+            wait.pause(process.log_tail()).await;
             assert_eq!(
                 process.exit_status().unwrap(),
                 None,
                 "{}",
                 process.log_tail()
             );
-            ticks.tick().await;
         }
         process
     }
@@ -128,7 +124,6 @@ async fn total_survives_killed_tellers_and_new_pd_leaders() {
         let rounds_max = ROUNDS_PER_KILL_MAX * kills_in_mid_commit();
         assert!(round < rounds_max, "too few kills have hit a commit");
 
-        let deadline = Instant::now() + time_limit(ROUND_TIMEOUT);
         let victim = round % tellers.len();
         let log = |name: &str| home.path().join(format!("{round}-{name}.log"));
 
@@ -153,10 +148,9 @@ async fn total_survives_killed_tellers_and_new_pd_leaders() {
         let commits = |process: &Process| process.log().matches("committed\n").count();
         let commits_before = commits(&victim_process);
 
-        let mut ticks = interval(Duration::from_millis(20));
+        let mut wait = Wait::up_to(ROUND_TIMEOUT);
         while commits(&victim_process) < commits_before + 20 {
-            assert!(Instant::now() < deadline, "{}", victim_process.log_tail());
-            ticks.tick().await;
+            wait.pause(victim_process.log_tail()).await;
         }
         victim_process.kill().unwrap();
 

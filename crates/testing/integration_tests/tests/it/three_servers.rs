@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use kvproto::pdpb::GetMembersRequest;
 use tempfile::TempDir;
-use test_cluster::{Process, binaries, free_address};
-use test_tools::tier::time_limit;
+use test_cluster::{Process, Wait, binaries, free_address};
 use tikv_client::RawClient;
-use tokio::time::{Instant, interval};
 
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};
@@ -71,24 +69,22 @@ async fn documented_commands_start_a_three_server_cluster() {
     }
     assert_eq!(processes.len(), 3);
     let endpoint = &addresses[0];
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let mut ticks = interval(Duration::from_millis(100));
+    let mut wait = Wait::up_to(TIMEOUT);
     let client = loop {
-        ticks.tick().await;
         let client = RawClient::new_with_config(vec![endpoint.clone()], clients::config()).await;
         if let Ok(client) = client
             && client.put("k".to_owned(), "v".to_owned()).await.is_ok()
         {
             break client;
         }
-        assert!(Instant::now() < deadline, "the cluster is not available");
+        wait.pause("the cluster is not available").await;
     };
     let replicated = ("three replicas", FIRST_REGIONS);
     until(endpoint, replicated, |region, _| voters(region) == 3).await;
     let value = client.get("k".to_owned()).await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
     // Every PD member lists the same members. A server may hold replicas before it has joined PD.
-    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut wait = Wait::up_to(TIMEOUT);
     for at in [0, 4, 8] {
         let pd = pd_client_at(&addresses[at]);
         loop {
@@ -97,8 +93,7 @@ async fn documented_commands_start_a_three_server_cluster() {
             if matches!(members, Ok(3)) {
                 break;
             }
-            assert!(Instant::now() < deadline, "PD members: {members:?}");
-            ticks.tick().await;
+            wait.pause(format!("PD members: {members:?}")).await;
         }
     }
 }

@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use test_cluster::{PollPauses, Trust};
-use test_tools::tier::time_limit;
+use test_cluster::{Trust, Wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::site::{ROOT, Site, TIMEOUT};
@@ -14,20 +13,17 @@ async fn until_gauge(site: &Site, server: usize, name: &str, is_wanted: impl Fn(
     let status = site.servers[server].status_address();
     let trust = site.trust(ROOT);
 
-    let polling = async {
-        let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(TIMEOUT);
+    loop {
+        let metrics = trust.get(status, "/metrics").await.unwrap().body;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
 
-        loop {
-            let metrics = trust.get(status, "/metrics").await.unwrap().body;
-            let value = metrics.lines().find_map(|line| line.strip_prefix(name));
-            if is_wanted(value.unwrap().trim().parse().unwrap()) {
-                return;
-            }
-            pauses.pause().await;
+        if is_wanted(value.unwrap().trim().parse().unwrap()) {
+            return;
         }
-    };
-    let reached = tokio::time::timeout(time_limit(TIMEOUT), polling).await;
-    assert!(reached.is_ok(), "{name}: {}", site.servers[server].log());
+        let log_tail = site.servers[server].log_tail();
+        wait.pause(format!("{name}: {log_tail}")).await;
+    }
 }
 
 /// Returns the verdict on a hello whose token and keepalive are zeros.

@@ -1,9 +1,9 @@
 //! The responses of `Backup.backup`: their ranges, files and errors.
 
 use kvproto::kvrpcpb::{GetRequest, SplitRegionRequest};
-use test_cluster::SmallDisk;
+use test_cluster::{SmallDisk, until};
 
-use super::store::{Store, files_below, pair, until};
+use super::store::{Store, files_below, pair};
 use crate::clients;
 use crate::wire::range;
 

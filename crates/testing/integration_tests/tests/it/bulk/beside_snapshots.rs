@@ -4,9 +4,9 @@ use std::fs;
 
 use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest, SSTMeta};
 use kvproto::kvrpcpb::{APIVersion, GetRequest};
-use test_cluster::{PdServer, TikvServer};
+use test_cluster::{PdServer, TikvServer, until};
 
-use super::store::{pair, send_all, until, write_messages};
+use super::store::{pair, send_all, write_messages};
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;
 use crate::failures::{ctl, eventually};

@@ -11,8 +11,9 @@ use kvproto::import_sstpb::{
 use kvproto::kvrpcpb::{GetRequest, MvccGetByKeyRequest};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use test_cluster::until;
 
-use super::store::{Store, pair, until};
+use super::store::{Store, pair};
 use crate::clients;
 
 /// Runs `step` again and again while 20 versions of the key `imported` are ingested. Their values

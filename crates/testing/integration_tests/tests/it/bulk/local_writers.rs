@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use kvproto::import_sstpb::Pair_OP;
 use kvproto::kvrpcpb::{DeleteRangeRequest, MvccGetByKeyRequest, UnsafeDestroyRangeRequest};
+use test_cluster::until;
 
-use super::store::{Store, pair, until};
+use super::store::{Store, pair};
 use crate::clients;
 use crate::corrupt_sst::{compact, ssts};
 use crate::failures::eventually;

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use kvproto::import_sstpb::{MultiIngestRequest, Pair};
 use test_case::test_case;
+use test_cluster::until;
 
-use super::store::{Store, pair, until};
+use super::store::{Store, pair};
 use crate::clients;
 use crate::corrupt_sst::flip_bit;
 

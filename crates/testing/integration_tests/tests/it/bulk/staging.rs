@@ -11,9 +11,9 @@ use kvproto::import_sstpb::{
     AddPartitionRangeRequest, DownloadRequest, RemovePartitionRangeRequest, UploadRequest,
 };
 use kvproto::kvrpcpb::SplitRegionRequest;
-use test_cluster::{SmallDisk, anonymous_bytes};
+use test_cluster::{SmallDisk, anonymous_bytes, until};
 
-use super::store::{Store, pair, send_all, until, write_messages};
+use super::store::{Store, pair, send_all, write_messages};
 
 const NO_FILES: [PathBuf; 0] = [];
 

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures::{SinkExt as _, TryStreamExt as _};
 use grpcio::{ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
@@ -13,15 +12,11 @@ use kvproto::import_sstpb::{
 };
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{TikvServer, get};
-use test_tools::tier::time_limit;
+use test_cluster::{TikvServer, get, until};
 use tikv_client::TransactionClient;
-use tokio::time::{interval, timeout};
 
 use crate::clients;
 use crate::wire::{Wire, channel};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Store {
     pub(super) server: TikvServer,
@@ -31,17 +26,6 @@ pub(super) struct Store {
     /// The destination of backups.
     pub(super) storage: TempDir,
     last_uuid: AtomicU64,
-}
-
-/// Waits until a condition holds.
-pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let mut ticks = interval(Duration::from_millis(50));
-    let poll = async {
-        while !holds().await {
-            ticks.tick().await;
-        }
-    };
-    timeout(time_limit(TIMEOUT), poll).await.expect(what);
 }
 
 /// Sends the messages of a client stream, and returns its response or the text of its error.

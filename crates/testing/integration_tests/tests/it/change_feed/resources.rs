@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use serde_json::Value;
-use test_cluster::{PdServer, PollPauses, TikvServer, get, request};
+use test_cluster::{PdServer, TikvServer, Wait, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
@@ -30,15 +30,11 @@ async fn feed_memory(server: &TikvServer) -> u64 {
 }
 
 async fn until_memory_returns(server: &TikvServer) {
-    let mut pauses = PollPauses::start();
-    let poll = async {
-        while feed_memory(server).await > 0 {
-            pauses.pause().await;
-        }
-    };
-    timeout(time_limit(TIMEOUT), poll)
-        .await
-        .expect("the quota comes back");
+    let mut wait = Wait::up_to(TIMEOUT);
+
+    while feed_memory(server).await > 0 {
+        wait.pause("the feed still holds memory").await;
+    }
 }
 
 #[tokio::test]
@@ -198,18 +194,15 @@ async fn gc_passes_abandoned_transactions_beside_a_feed() {
     // Only GC resolves them, and it must not wait for the feed that waits for them.
     stream.until_resolved(1, last_start_ts + 1).await;
 
-    let mut pauses = PollPauses::start();
-    let resume = async {
-        loop {
-            let options = WatchOptions::after(checkpoint.into());
-            match store.client.watch(KeySpan::key("k"), options).await {
-                Ok(watch) => drop(watch),
-                Err(error) => return error,
-            }
-            pauses.pause().await;
+    let mut wait = Wait::up_to(TIMEOUT);
+    let error = loop {
+        let options = WatchOptions::after(checkpoint.into());
+        match store.client.watch(KeySpan::key("k"), options).await {
+            Ok(watch) => drop(watch),
+            Err(error) => break error,
         }
+        wait.pause("the watch can still resume").await;
     };
-    let error = timeout(time_limit(TIMEOUT), resume).await.unwrap();
     assert!(
         matches!(error, Error::Compacted { safe_point, .. } if safe_point.into_inner() > checkpoint),
         "{error}"

@@ -18,9 +18,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{PollPauses, Response, TikvServer, binaries, request};
-use test_tools::tier::time_limit;
-use tokio::time::Instant;
+use test_cluster::{Response, TikvServer, Wait, binaries, request};
 
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -106,12 +104,10 @@ impl Api {
     }
 
     async fn until_absent(self, key: &str) {
-        let deadline = Instant::now() + time_limit(EXPIRY_TIMEOUT);
-        let mut pauses = PollPauses::start();
+        let mut wait = Wait::up_to(EXPIRY_TIMEOUT);
 
         while self.get(&format!("/v1/kv/{key}")).await.status != 404 {
-            assert!(Instant::now() < deadline, "{key} has not expired");
-            pauses.pause().await;
+            wait.pause(format!("{key} has not expired")).await;
         }
     }
 

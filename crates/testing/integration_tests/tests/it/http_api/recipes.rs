@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{Cluster, PollPauses, TikvServer, free_address, request};
+use test_cluster::{Cluster, TikvServer, Wait, free_address, request};
 use test_tools::skip::has_programs;
 use test_tools::tier::time_limit;
 use tokio::task::spawn_blocking;
@@ -91,10 +91,10 @@ impl Users {
     /// Waits until the counter has grown, so the cluster serves.
     async fn until_progress(&self) {
         let wanted = self.increments.get() + 4;
-        let mut pauses = PollPauses::start();
+        let mut wait = Wait::up_to(TIMEOUT);
 
         while self.increments.get() < wanted {
-            pauses.pause().await;
+            wait.pause("the counter does not grow").await;
         }
     }
 
@@ -254,10 +254,10 @@ async fn start_nginx(servers: &[TikvServer], home: &TempDir) -> (Running, Socket
     command.args(["-c", "nginx.conf", "-g", "daemon off; master_process off;"]);
     let mut nginx = Running(command.spawn().unwrap());
 
-    let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(TIMEOUT);
     while test_cluster::get(address, "/v1/health").await.is_err() {
         assert_eq!(nginx.0.try_wait().unwrap(), None);
-        pauses.pause().await;
+        wait.pause("nginx does not listen").await;
     }
     (nginx, address)
 }

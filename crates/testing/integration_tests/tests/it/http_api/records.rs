@@ -10,9 +10,7 @@ use kvproto::kvrpcpb::{
 use kvproto::pdpb::PutStoreRequest;
 use serde_json::json;
 use test_case::test_case;
-use test_cluster::{PollPauses, Response, TikvServer, free_address};
-use test_tools::tier::time_limit;
-use tokio::time::Instant;
+use test_cluster::{Response, TikvServer, Wait, free_address};
 use txn_types::reserved;
 
 use super::watch::{next_commit, open};
@@ -182,12 +180,10 @@ async fn no_record_is_written_beside_a_store_that_would_show_it() {
     success(&put_with_ttl().await);
 
     register_store(&server, 4).await;
-    let deadline = Instant::now() + time_limit(DOWNGRADE_TIMEOUT);
-    let mut pauses = PollPauses::start();
+    let mut wait = Wait::up_to(DOWNGRADE_TIMEOUT);
 
     while put_with_ttl().await.status != 503 {
-        assert!(Instant::now() < deadline, "the downgrade went unnoticed");
-        pauses.pause().await;
+        wait.pause("the downgrade went unnoticed").await;
     }
     server.stop().await.unwrap();
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, Event, EventStream, TikvServer};
+use test_cluster::{Cluster, Event, EventStream, TikvServer, Wait};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
@@ -180,13 +180,10 @@ async fn time_below_the_gc_safe_point_is_gone() {
     api.put("k", "").await;
 
     let old_time = "2020-01-01T00:00:00Z";
-    let mut pauses = test_cluster::PollPauses::start();
-    let is_gone = async {
-        while api.get(&format!("/v1/kv/k?at={old_time}")).await.status != 410 {
-            pauses.pause().await;
-        }
-    };
-    timeout(time_limit(TIMEOUT), is_gone).await.unwrap();
+    let mut wait = Wait::up_to(TIMEOUT);
+    while api.get(&format!("/v1/kv/k?at={old_time}")).await.status != 410 {
+        wait.pause("the old time is still readable").await;
+    }
 
     for path in ["/v1/kv/k?at", "/v1/kv?at", "/v1/watch?after"] {
         let response = api.get(&format!("{path}={old_time}")).await;

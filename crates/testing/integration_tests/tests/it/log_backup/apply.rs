@@ -8,10 +8,10 @@ use kvproto::import_sstpb::{ApplyRequest, ImportSstClient};
 use kvproto::kvrpcpb::{FlushRequest, MvccGetByKeyRequest};
 use kvproto::pdpb::{GetMembersRequest, UpdateGCSafePointRequest};
 use protobuf::Message as _;
-use test_cluster::TikvServer;
+use test_cluster::{TikvServer, until};
 
 use super::{Source, pairs_at, run};
-use crate::bulk::store::{files_below, until};
+use crate::bulk::store::files_below;
 use crate::change_feed::protocol::commit_lock;
 use crate::change_feed::{commit, connect};
 use crate::wire::{Wire, channel, pd_client, put};

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
-use test_cluster::{TikvServer, binaries};
+use test_cluster::{TikvServer, binaries, until};
 
 use super::{Source, has_extension, run};
-use crate::bulk::store::{files_below, until};
+use crate::bulk::store::files_below;
 use crate::catch_up::metric;
 use crate::change_feed::{API_V2, commit};
 use crate::failures::{ctl, eventually, text};

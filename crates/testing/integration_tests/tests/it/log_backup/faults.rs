@@ -4,11 +4,10 @@ use std::sync::mpsc;
 
 use client::TimeStamp;
 use kvproto::pdpb::{GetMembersRequest, PdClient, UpdateServiceGCSafePointRequest};
-use test_cluster::TikvServer;
+use test_cluster::{TikvServer, until};
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::{Source, run};
-use crate::bulk::store::until;
 use crate::catch_up::metric;
 use crate::change_feed::commit;
 use crate::failures::{ctl, eventually, text};

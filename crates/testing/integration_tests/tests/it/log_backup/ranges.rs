@@ -7,10 +7,9 @@ use cluster_control::gap_records;
 use futures::{StreamExt as _, stream};
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
 use kvproto::kvrpcpb::DeleteRangeRequest;
-use test_cluster::TikvServer;
+use test_cluster::{TikvServer, until};
 
 use super::{FREQUENT_FLUSHES, Source, run};
-use crate::bulk::store::until;
 use crate::catch_up::three_stores;
 use crate::change_feed::commit;
 use crate::change_feed::protocol::delete_range;

@@ -9,9 +9,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
-use test_cluster::PollPauses;
+use test_cluster::Wait;
 use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
-use tokio::time::Instant;
 
 use crate::encryption;
 use crate::operations::preload::{BAD_SECTOR, Library};
@@ -286,14 +285,13 @@ impl UsedSite {
         what: &str,
         poll: impl Fn(&mut UsedSite) -> Result<Option<T>, String>,
     ) -> Result<T, String> {
-        let deadline = Instant::now() + WAIT_MAX;
-        let mut pauses = PollPauses::start();
+        let mut wait = Wait::up_to(WAIT_MAX);
 
-        while Instant::now() < deadline {
+        while !wait.is_over() {
             if let Some(result) = poll(self)? {
                 return Ok(result);
             }
-            self.site.runtime.block_on(pauses.pause());
+            self.site.runtime.block_on(wait.until_next_poll());
         }
 
         let (_, status) = self.site.ctl("status");
