@@ -210,7 +210,8 @@ impl Builder<'_> {
 }
 
 impl Expr {
-    /// Builds an expression over columns of the types `schema`, and charges it to `cx.plan_bytes_left`.
+    /// Builds an expression over columns of the types `schema`, and charges it to
+    /// `cx.plan_bytes_left`.
     ///
     /// # Errors
     ///

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use super::Json;
 use super::parse::unescape;
 use crate::text::{is_space_byte, take_prefix, take_while};
 use crate::{Error, Result, code};

@@ -10,7 +10,6 @@ use kvproto::tikvpb::TikvClient;
 
 use crate::lab::Load;
 use crate::load::{self, Batched};
-use crate::random::Random;
 use crate::target::{Keyspace, Rocks, Tikv, key};
 
 /// Returns the response of a call, or the error from sending it.

@@ -3,7 +3,6 @@
 //! Old versions are kept for a day. The clients count their timestamps up from the first one, which
 //! would otherwise fall below the GC safe point after 10 minutes.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use super::keyspace::{Keyspace, key};
 use super::ready::until;
 use super::replicated::NO_LOAD_SPLITS;
 use super::tso::Tso;
-use crate::client::{CONNECTIONS, Connections, connect};
+use crate::client::{CONNECTIONS, Connections};
 
 /// Keys of one request while loading.
 pub(super) const LOAD_BATCH: u64 = 1000;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use test_cluster::{PdServer, TikvServer, Wait, binaries, free_address};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
-use tokio::time::{Instant, interval};
+use tokio::time::Instant;
 
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};

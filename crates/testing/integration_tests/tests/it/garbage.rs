@@ -11,7 +11,6 @@ use kvproto::pdpb::{
 use test_cluster::{TikvServer, Wait, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
-use tokio::time::interval;
 
 use crate::clients::{self, begin, read, timestamp, write};
 use crate::wire::{Wire, pd_client, put};

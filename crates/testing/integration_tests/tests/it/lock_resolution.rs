@@ -11,7 +11,6 @@ use kvproto::kvrpcpb::{
 use serde_json::Value;
 use test_cluster::{PdServer, TikvServer, Wait, get};
 use tikv_client::{CheckLevel, TimestampExt, TransactionClient, TransactionOptions};
-use tokio::time::interval;
 
 use crate::clients::{self, read, timestamp, write};
 use crate::wire::{Outcome, Wire, put};

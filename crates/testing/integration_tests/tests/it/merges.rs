@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_cluster::{Cluster, TikvServer, Wait};
 use tikv_client::Backoff;
-use tokio::time::interval;
 
 use crate::clients;
 use crate::pd_ctl::Admin;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use test_cluster::{ServerBuilder, TikvServer, Wait, request};
-use tokio::time::interval;
 
 /// Elections within 1 to 2 s, and frequent heartbeats.
 pub(crate) const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\

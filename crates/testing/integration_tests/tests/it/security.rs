@@ -19,7 +19,6 @@ use test_tools::tier::time_limit;
 use tikv_client::{Config, RawClient, TransactionClient};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::interval;
 
 use crate::clients;
 use crate::failures::{eventually, text};
