@@ -7,7 +7,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use kv::{LocalEngine, LocalRegion};
 use kvproto_core::kvrpcpb::PrewriteRequest;
 use lock_manager::NoDetector;
-use storage::{Prewrite, ScanOptions, Storage};
+use storage::{GetCommand, Prewrite, ScanOptions, Storage};
 use tracker::TrackerHandle;
 use txn_types::{Direction, Key, KeyRange, ScanParts, TimeStamp};
 
@@ -46,10 +46,9 @@ pub(crate) trait Store: Send + Sync {
 impl<E: KvEngine> Store for LocalStorage<E> {
     fn read(&self, key: &[u8], ts: TimeStamp) -> Call<'_, Option<Vec<u8>>> {
         let ctx = self.engine().region().context();
-        let key = Key::from_raw(key);
-        let need_commit_ts = false;
+        let get = GetCommand::new(ctx, Key::from_raw(key), ts, TrackerHandle::default());
 
-        self.get(ctx, key, ts, need_commit_ts, TrackerHandle::default())
+        self.get(get)
             .map_ok(|found| found.map(|entry| entry.value))
             .boxed()
     }

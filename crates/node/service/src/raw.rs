@@ -82,13 +82,8 @@ pub fn future_get<E: Engine, L: LockManager, F: KvFormat>(
     tracker: TrackerHandle,
 ) -> impl Future<Output = RawGetResponse> + Send + 'static + use<E, L, F> {
     let region_id = req.get_context().get_region_id();
-    let RawGetCommand {
-        ctx,
-        cf,
-        key,
-        tracker,
-    } = get_command(req, tracker);
-    let read = storage.raw_get(ctx, cf, key, tracker);
+    let read = storage.raw_get(get_command(req, tracker));
+
     async move { get_response(region_id, read.await) }
 }
 

@@ -65,14 +65,8 @@ pub fn future_get<E: Engine, L: LockManager, F: KvFormat>(
     tracker: TrackerHandle,
 ) -> impl Future<Output = GetResponse> + Send + 'static + use<E, L, F> {
     let region_id = req.get_context().get_region_id();
-    let GetCommand {
-        ctx,
-        key,
-        ts,
-        need_commit_ts,
-        tracker,
-    } = get_command(req, tracker);
-    let read = storage.get(ctx, key, ts, need_commit_ts, tracker);
+    let read = storage.get(get_command(req, tracker));
+
     async move { get_response(region_id, read.await) }
 }
 

@@ -6,6 +6,7 @@ use engine_traits::{Cf, Peekable as _};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raft_log_engine::RaftLog as _;
+use storage::RawGetCommand;
 use tracker::TrackerHandle;
 
 use crate::client::{Client, Reply, is_in_doubt};
@@ -104,7 +105,7 @@ impl Ledger {
             let read = client.send_with_retry(&key, |store, ctx| {
                 let tracker = TrackerHandle::default();
                 store
-                    .raw_get(ctx, String::new(), key.clone(), tracker)
+                    .raw_get(RawGetCommand::new(ctx, key.clone(), tracker))
                     .boxed()
             });
             let (found, name) = (read.await.unwrap(), key.escape_ascii());

@@ -7,6 +7,7 @@ use engine_traits::{Cf, Peekable as _};
 use futures::{FutureExt as _, TryFutureExt as _, join};
 use kv::Engine as _;
 use kvproto::metapb::{Peer, PeerRole};
+use storage::{GetCommand, RawGetCommand};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
@@ -135,7 +136,7 @@ impl Pair<'_> {
             .send_to(Route { leader, ..route }, |store, mut ctx| {
                 ctx.set_replica_read(true);
                 store
-                    .raw_get(ctx, String::new(), key, TrackerHandle::default())
+                    .raw_get(RawGetCommand::new(ctx, key, TrackerHandle::default()))
                     .boxed()
             });
         match reply.await {
@@ -174,7 +175,7 @@ impl Pair<'_> {
             .send_to(Route { leader, ..route }, |store, mut ctx| {
                 ctx.set_stale_read(true);
                 store
-                    .get(ctx, key, ts, false, TrackerHandle::default())
+                    .get(GetCommand::new(ctx, key, ts, TrackerHandle::default()))
                     .boxed()
             });
         let Reply::Response(Ok(found)) = reply.await else {

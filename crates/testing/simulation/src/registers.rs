@@ -2,6 +2,7 @@
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
+use storage::RawGetCommand;
 use test_tools::registers::Register;
 use tracker::TrackerHandle;
 
@@ -78,7 +79,7 @@ impl Registers {
         let reply = client.send_read(&key, |store, ctx| {
             let tracker = TrackerHandle::default();
             store
-                .raw_get(ctx, String::new(), key.clone(), tracker)
+                .raw_get(RawGetCommand::new(ctx, key.clone(), tracker))
                 .boxed()
         });
         let Reply::Response(Ok(found)) = reply.await else {

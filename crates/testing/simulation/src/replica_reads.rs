@@ -4,7 +4,7 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb::Context;
-use storage::Error;
+use storage::{Error, GetCommand};
 use tracker::TrackerHandle;
 use txn_types::Key;
 
@@ -65,7 +65,8 @@ impl Client {
                 let end = [key.as_encoded(), &[0]].concat();
                 let ts = kv::Engine::safe_ts(store.engine(), key.as_encoded(), &end).max(oldest);
                 ctx.set_stale_read(true);
-                let found = store.get(ctx, key.clone(), ts, false, TrackerHandle::default());
+                let command = GetCommand::new(ctx, key.clone(), ts, TrackerHandle::default());
+                let found = store.get(command);
                 found.map(move |found| Ok((ts, found?))).boxed()
             });
             if let Reply::Response(Ok((ts, found))) = reply.await {

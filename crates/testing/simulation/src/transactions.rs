@@ -13,7 +13,7 @@ use kvproto::kvrpcpb::{
     PrewriteRequest_PessimisticAction as PessimisticAction,
 };
 use mvcc::Error as MvccError;
-use storage::{BatchRollback, Commit, Error, Prewrite, PrewriteResult};
+use storage::{BatchRollback, Commit, Error, GetCommand, Prewrite, PrewriteResult};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
@@ -102,8 +102,8 @@ impl Client {
         let encoded = Key::from_raw(key);
         loop {
             let get = |store: &StoreStorage, ctx| {
-                let tracker = TrackerHandle::default();
-                store.get(ctx, encoded.clone(), ts, false, tracker).boxed()
+                let get = GetCommand::new(ctx, encoded.clone(), ts, TrackerHandle::default());
+                store.get(get).boxed()
             };
             let found = match self.send_read(encoded.as_encoded(), get).await {
                 Reply::Response(found @ (Ok(_) | Err(Error::Mvcc(_)))) => found,

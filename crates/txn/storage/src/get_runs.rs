@@ -19,59 +19,29 @@
 //!    follower read always waits, so it is not detached if the rest of the run needs the same
 //!    snapshot.
 //!
-//! A single get takes the same path without a consumer, if it needs the pool at all: see
-//! [`crate::inline_get`].
+//! The steps of each get are those of a single one: see [`crate::get`].
 //!
 //! Must never: let the failure of one get affect another.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context as TaskContext, Poll};
 use std::vec::IntoIter;
 
-use api_version::{CommandKind, KvFormat};
-use concurrency_manager::KeySpan;
+use api_version::KvFormat;
 use futures::FutureExt as _;
-use kv::{Engine, MeteredRead};
+use kv::Engine;
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
-use mvcc::{PointGetter, ReadView, ValueEntry};
+use mvcc::ValueEntry;
 use runtime::Instant;
-use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 use yatp::TaskOptions;
 
+use crate::get::{GetCommand, PointRead, RawGetCommand};
 use crate::read_pool::ReadTicket;
-use crate::reads::{point_range, read_view, with_requested_fields};
+use crate::reads::point_range;
 use crate::{Result, Storage, statistics};
-
-/// One get of a run: the arguments of [`Storage::get`].
-#[derive(Clone)]
-pub struct GetCommand {
-    /// The request context.
-    pub ctx: Context,
-    /// The key.
-    pub key: Key,
-    /// The read timestamp.
-    pub ts: TimeStamp,
-    /// Whether to return the commit timestamp of the value.
-    pub need_commit_ts: bool,
-    /// Receives the execution details of the request.
-    pub tracker: TrackerHandle,
-}
-
-/// One raw get of a run: the arguments of [`Storage::raw_get`].
-#[derive(Clone)]
-pub struct RawGetCommand {
-    /// The request context.
-    pub ctx: Context,
-    /// The column family; empty for the default one.
-    pub cf: String,
-    /// The key.
-    pub key: Vec<u8>,
-    /// Receives the execution details of the request.
-    pub tracker: TrackerHandle,
-}
 
 /// The state of a [`RunConsumer`] before the next result is produced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,118 +69,6 @@ pub trait RunConsumer<T>: Send + 'static {
     }
 }
 
-/// A single-key read: what differs between the kinds of gets.
-pub(crate) trait PointRead<E: Engine, L, F>: Send + Sync + 'static {
-    type Output: Send + 'static;
-    const KIND: &'static str;
-
-    fn ctx(&self) -> &Context;
-    fn ts(&self) -> TimeStamp;
-    fn key_len(&self) -> usize;
-    fn tracker(&self) -> &TrackerHandle;
-
-    /// Returns the key for the snapshot's key ranges, if this kind of get has one.
-    fn key(&self) -> Option<&Key>;
-
-    /// Everything that must happen before the snapshot.
-    fn prepare(&self, storage: &Storage<E, L, F>) -> Result<()>;
-
-    fn read(&self, storage: &Storage<E, L, F>, snapshot: E::Snap) -> Result<Self::Output>;
-}
-
-impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for GetCommand {
-    type Output = Option<ValueEntry>;
-    const KIND: &'static str = CommandKind::Get.name();
-
-    fn ctx(&self) -> &Context {
-        &self.ctx
-    }
-
-    fn ts(&self) -> TimeStamp {
-        self.ts
-    }
-
-    fn key_len(&self) -> usize {
-        self.key.as_encoded().len()
-    }
-
-    fn tracker(&self) -> &TrackerHandle {
-        &self.tracker
-    }
-
-    fn key(&self) -> Option<&Key> {
-        Some(&self.key)
-    }
-
-    fn prepare(&self, storage: &Storage<E, L, F>) -> Result<()> {
-        let keys = std::slice::from_ref(&self.key);
-        storage.check_read_keys(CommandKind::Get, &self.ctx, keys)?;
-        let span = KeySpan::of_keys(keys);
-        storage.begin_reading_at(span, self.ts, CommandKind::Get.name())?;
-        storage.check_memory_locks(&self.ctx, self.ts, keys)
-    }
-
-    fn read(&self, storage: &Storage<E, L, F>, snapshot: E::Snap) -> Result<Option<ValueEntry>> {
-        let view = ReadView {
-            need_commit_ts: self.need_commit_ts,
-            ..read_view(&self.ctx, self.ts)
-        };
-        let mut metered = MeteredRead::begin(&snapshot);
-        let mut getter = PointGetter::new(snapshot, view);
-        let found = getter.get(&self.key);
-        if !found.as_ref().is_err_and(mvcc::Error::is_not_in_memory) {
-            let cost = getter.take_statistics();
-            statistics::record(CommandKind::Get.name(), &cost, &self.tracker);
-        }
-        storage.end_reading_at(KeySpan::of_keys([&self.key]), self.ts)?;
-        let found = found?;
-        let value_bytes = found.as_ref().map_or(0, |entry| entry.value.len());
-        metered.add(self.key.as_encoded().len() + value_bytes, || {
-            self.key.clone()
-        });
-        metered.finish();
-        Ok(found.map(|entry| with_requested_fields(entry, self.need_commit_ts)))
-    }
-}
-
-impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for RawGetCommand {
-    type Output = Option<Vec<u8>>;
-    const KIND: &'static str = CommandKind::RawGet.name();
-
-    fn ctx(&self) -> &Context {
-        &self.ctx
-    }
-
-    fn ts(&self) -> TimeStamp {
-        TimeStamp::zero()
-    }
-
-    fn key_len(&self) -> usize {
-        self.key.len()
-    }
-
-    fn tracker(&self) -> &TrackerHandle {
-        &self.tracker
-    }
-
-    fn key(&self) -> Option<&Key> {
-        None
-    }
-
-    fn prepare(&self, storage: &Storage<E, L, F>) -> Result<()> {
-        storage.check_raw_keys(CommandKind::RawGet, &self.ctx, [self.key.as_slice()])
-    }
-
-    fn read(&self, storage: &Storage<E, L, F>, snapshot: E::Snap) -> Result<Option<Vec<u8>>> {
-        let found = storage.raw_value(&snapshot, &self.ctx, &self.cf, &self.key)?;
-        let mut metered = MeteredRead::begin(&snapshot);
-        let bytes = self.key.len() + found.as_ref().map_or(0, Vec::len);
-        metered.add(bytes, || F::encode_raw_key(&self.key, None));
-        metered.finish();
-        Ok(found)
-    }
-}
-
 /// A snapshot and the request context that it was taken for.
 struct SharedSnapshot<S> {
     ctx: Context,
@@ -221,7 +79,7 @@ struct SharedSnapshot<S> {
 }
 
 /// Whether reads with these contexts and timestamps can use one snapshot.
-fn same_snapshot((a, a_ts): (&Context, TimeStamp), (b, b_ts): (&Context, TimeStamp)) -> bool {
+fn same_snapshot(a: &Context, a_ts: TimeStamp, b: &Context, b_ts: TimeStamp) -> bool {
     let kind = |ctx: &Context| (ctx.get_replica_read(), ctx.get_stale_read());
     // A replica can serve no stale read at zero, and the maximum raises no `max_ts` on the leader.
     let needs =
@@ -244,7 +102,7 @@ fn cover<E: Engine, L, F, R: PointRead<E, L, F>>(
 ) -> (Option<(Key, Key)>, TimeStamp) {
     let rest = rest.iter().filter_map(|(ticket, other)| {
         let shares =
-            ticket.is_ok() && same_snapshot((read.ctx(), read.ts()), (other.ctx(), other.ts()));
+            ticket.is_ok() && same_snapshot(read.ctx(), read.ts(), other.ctx(), other.ts());
         shares.then_some(other)
     });
     let single = (read.key(), read.key(), read.ts());
@@ -292,13 +150,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///     }
     /// }
     ///
-    /// let get = |key: &[u8]| GetCommand {
-    ///     ctx: ctx.clone(),
-    ///     key: Key::from_raw(key),
-    ///     ts: TimeStamp::new(30),
-    ///     need_commit_ts: false,
-    ///     tracker: tracker(),
-    /// };
+    /// let ts = TimeStamp::new(30);
+    /// let get = |key: &[u8]| GetCommand::new(ctx.clone(), Key::from_raw(key), ts, tracker());
     ///
     /// let (sender, receiver) = mpsc::channel();
     /// storage.get_run(vec![get(b"missing"), get(b"a")], Forwarder(sender));
@@ -322,23 +175,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         consumer: impl RunConsumer<Option<Vec<u8>>>,
     ) {
         self.start_run(gets, consumer);
-    }
-
-    /// Runs a single get in the read pool.
-    pub(crate) fn get_in_pool<R: PointRead<E, L, F>>(
-        &self,
-        read: R,
-    ) -> impl Future<Output = Result<R::Output>> + Send + 'static + use<E, L, F, R> {
-        let this = self.clone();
-        let ticket = self.admit_read(R::KIND, read.ctx(), read.ts(), read.key_len());
-        self.spawn_read(ticket, &read.tracker().clone(), async move {
-            this.check_stale_read(read.ctx(), read.ts()).await?;
-            this.concurrency_manager.renew_limit_for(read.ts()).await;
-            read.prepare(&this)?;
-            let range = read.key().map(point_range);
-            let snapshot = this.snapshot_for(&read, read.ts(), range).await?;
-            read.read(&this, snapshot)
-        })
     }
 
     fn start_run<R: PointRead<E, L, F>>(
@@ -429,23 +265,28 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             if readiness.await == Readiness::Gone {
                 return;
             }
-            let times = (submitted, clock.now());
+
+            let begun = clock.now();
             let ticket = match ticket.and_then(|ticket| ticket.check(clock).map(|()| ticket)) {
                 Ok(ticket) => ticket,
                 Err(error) => {
-                    consumer.consume(self.end_read(&read, times, Err(error)));
+                    consumer.consume(self.end_read(&read, submitted, begun, Err(error)));
                     continue;
                 }
             };
-            let own = (read.ctx(), read.ts());
-            let fits =
-                |shared: &&SharedSnapshot<E::Snap>| same_snapshot((&shared.ctx, shared.ts), own);
+
+            let fits = |shared: &&SharedSnapshot<E::Snap>| {
+                same_snapshot(&shared.ctx, shared.ts, read.ctx(), read.ts())
+            };
             let snapshot = match shared.as_ref().filter(fits) {
                 Some(shared) => Ok(shared.snapshot.clone()),
                 None => {
-                    let taken = pin!(self.run_snapshot(&read, cover(&read, run.as_slice())));
+                    let (range, ts) = cover(&read, run.as_slice());
+                    let taken = pin!(self.run_snapshot(&read, range, ts));
                     let mut taken = pin!(self.reads.wait_for(&ticket, taken));
-                    let shares = |(_, it): &Admitted<R>| same_snapshot(own, (it.ctx(), it.ts()));
+                    let shares = |(_, other): &Admitted<R>| {
+                        same_snapshot(read.ctx(), read.ts(), other.ctx(), other.ts())
+                    };
                     let waits = std::mem::take(&mut may_wait)
                         && read.ctx().get_replica_read()
                         && run.as_slice().iter().all(shares);
@@ -455,11 +296,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                         Poll::Pending => match consumer.set_aside() {
                             None => taken.await,
                             Some(mut single) => {
-                                self.spawn_rest(ticket.options(), (run, submitted), consumer);
+                                self.spawn_rest(ticket.options(), run, submitted, consumer);
                                 let result = taken.await;
                                 let result =
                                     result.and_then(|taken| read.read(&self, taken.snapshot));
-                                return single.consume(self.end_read(&read, times, result));
+                                return single
+                                    .consume(self.end_read(&read, submitted, begun, result));
                             }
                         },
                     };
@@ -471,7 +313,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 }
             };
             let result = snapshot.and_then(|snapshot| read.read(&self, snapshot));
-            consumer.consume(self.end_read(&read, times, result));
+            consumer.consume(self.end_read(&read, submitted, begun, result));
         }
     }
 
@@ -479,7 +321,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     fn spawn_rest<R: PointRead<E, L, F>>(
         &self,
         options: TaskOptions,
-        (run, submitted): (IntoIter<Admitted<R>>, Instant),
+        run: IntoIter<Admitted<R>>,
+        submitted: Instant,
         consumer: impl RunConsumer<R::Output>,
     ) {
         if run.len() == 0 {
@@ -496,7 +339,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     fn end_read<R: PointRead<E, L, F>>(
         &self,
         read: &R,
-        (submitted, begun): (Instant, Instant),
+        submitted: Instant,
+        begun: Instant,
         result: Result<R::Output>,
     ) -> Result<R::Output> {
         if let Err(error) = &result {
@@ -511,7 +355,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     async fn run_snapshot<R: PointRead<E, L, F>>(
         &self,
         read: &R,
-        (range, ts): (Option<(Key, Key)>, TimeStamp),
+        range: Option<(Key, Key)>,
+        ts: TimeStamp,
     ) -> Result<SharedSnapshot<E::Snap>> {
         let shared = |snapshot, is_for_all| SharedSnapshot {
             ctx: read.ctx().clone(),
@@ -527,16 +372,5 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let own = read.key().map(point_range);
         let snapshot = self.snapshot_for(read, read.ts(), own).await?;
         Ok(shared(snapshot, false))
-    }
-
-    async fn snapshot_for<R: PointRead<E, L, F>>(
-        &self,
-        read: &R,
-        ts: TimeStamp,
-        range: Option<(Key, Key)>,
-    ) -> Result<E::Snap> {
-        let key_ranges = range.into_iter().collect();
-        self.read_snapshot(read.ctx().clone(), ts, key_ranges, read.tracker())
-            .await
     }
 }

@@ -1,4 +1,4 @@
-//! Transactional reads: get, batch get, scan and scan lock.
+//! Transactional reads of several keys: batch get, scan and scan lock. [`crate::get`] has the get.
 //!
 //! Every read at a timestamp follows this order: raise `max_ts`, check the memory locks
 //! ([`crate::memory_locks`]), take the snapshot, check the locks, read the write records, and
@@ -28,7 +28,6 @@ use txn_types::{Key, TimeStamp, TsSet, read_limit_of};
 
 use crate::api::check_txn_range;
 use crate::client_scanner::{ClientScanner, ReservedKeys};
-use crate::get_runs::GetCommand;
 use crate::limits::{
     ReadBudget, check_key_range, error_bytes, lock_bytes, pair_bytes, request_bytes,
 };
@@ -130,64 +129,10 @@ pub(crate) fn with_requested_fields(entry: ValueEntry, need_commit_ts: bool) -> 
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
-    /// Returns the value of `key` in the snapshot at `ts`, or `None` if it has no value then.
-    ///
-    /// `key` is an encoded user key ([`Key::from_raw`]). With `TimeStamp::max()` the read returns
-    /// the latest version; any other `ts` raises `max_ts`. With `need_commit_ts`, the entry
-    /// includes its commit timestamp. The isolation level and the sets of resolved and committed
-    /// locks are taken from `ctx`.
-    ///
-    /// # Errors
-    ///
-    /// - `Mvcc` with `KeyIsLocked` if a transaction that may commit at or below `ts` holds a lock
-    ///   on the key. Resolve the lock or back off, and retry.
-    /// - `Mvcc` with `WriteConflict` if the isolation level is `RcCheckTs` and the key has a newer
-    ///   version or a lock.
-    /// - `BelowSafePoint` if `ts` is below the GC safe point.
-    /// - `InvalidMaxTsUpdate` if `ts` exceeds the `max_ts` limit.
-    /// - The [common errors](Storage#errors) of reads.
-    ///
-    /// # Examples
-    ///
-    /// Transactions have committed `k = old` at timestamp 20, and `k = new` at 40.
-    ///
-    /// ```
-    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
-    /// # use setup::tracker;
-    /// # let store = setup::Store::new();
-    /// # let setup::Store { stepper, storage, ctx } = &store;
-    /// # store.put(b"k", b"old", 20)?;
-    /// # store.put(b"k", b"new", 40)?;
-    /// use txn_types::{Key, TimeStamp};
-    ///
-    /// let key = Key::from_raw(b"k");
-    /// let get = storage.get(ctx.clone(), key, TimeStamp::new(30), true, tracker());
-    /// let entry = stepper.block_on(get)?.expect("a version below 30");
-    ///
-    /// assert_eq!(entry.value, b"old");
-    /// assert_eq!(entry.commit_ts, Some(TimeStamp::new(20)));
-    /// # Ok::<(), storage::Error>(())
-    /// ```
-    pub fn get(
-        &self,
-        ctx: Context,
-        key: Key,
-        ts: TimeStamp,
-        need_commit_ts: bool,
-        tracker: TrackerHandle,
-    ) -> impl Future<Output = Result<Option<ValueEntry>>> + Send + 'static + use<E, L, F> {
-        self.get_one(GetCommand {
-            ctx,
-            key,
-            ts,
-            need_commit_ts,
-            tracker,
-        })
-    }
-
     /// Returns the pairs of those `keys` that have a value at `ts`, in the order of the request.
     ///
-    /// The parameters are as for [`Storage::get`]. Returned keys are raw user keys.
+    /// The parameters are as in a [`GetCommand`](crate::GetCommand). Returned keys are raw user
+    /// keys.
     ///
     /// # Errors
     ///

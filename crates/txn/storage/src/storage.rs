@@ -73,7 +73,7 @@ use crate::{Config, Result};
 /// use kvproto_core::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 /// use lock_manager::NoDetector;
 /// use runtime::Stepper;
-/// use storage::{Commit, Config, Error, Prewrite, Storage};
+/// use storage::{Commit, Config, Error, GetCommand, Prewrite, Storage};
 /// use tracker::TrackerHandle;
 /// use txn_types::{Key, TimeStamp};
 ///
@@ -100,8 +100,8 @@ use crate::{Config, Result};
 /// );
 /// let tracker = TrackerHandle::default;
 /// let get = |ts: u64| {
-///     let key = Key::from_raw(b"k");
-///     stepper.block_on(storage.get(ctx.clone(), key, TimeStamp::new(ts), false, tracker()))
+///     let get = GetCommand::new(ctx.clone(), Key::from_raw(b"k"), TimeStamp::new(ts), tracker());
+///     stepper.block_on(storage.get(get))
 /// };
 ///
 /// // Prewrite at start_ts 10.

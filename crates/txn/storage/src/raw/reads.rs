@@ -1,4 +1,4 @@
-//! Raw reads: get, batch get, scans, and the remaining TTL of a key.
+//! Raw reads: batch get, scans, and the remaining TTL of a key. [`crate::get`] has the get.
 //! Must never: return more than the configured bytes, or read a column family that is not open to
 //! clients.
 
@@ -17,7 +17,6 @@ use txn_types::TimeStamp;
 
 use super::view::RawView;
 use super::{RawKvPair, format, raw_cf};
-use crate::get_runs::RawGetCommand;
 use crate::limits::{ReadBudget, request_bytes};
 use crate::reads::yield_now;
 use crate::{Error, Result, Storage, metrics, statistics};
@@ -25,7 +24,7 @@ use crate::{Error, Result, Storage, metrics, statistics};
 /// Number of keys or ranges to look up before yielding to other tasks of the pool.
 const YIELD_LOOKUPS: usize = 256;
 
-/// A scan with at most this limit is first tried inline, like a get: see [`crate::inline_get`].
+/// A scan with at most this limit is first tried inline, like a get: see [`crate::get`].
 const INLINE_PAIRS_MAX: usize = 16;
 /// It moves to the read pool once it has copied this much.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -67,29 +66,6 @@ impl RawScanRequest {
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
-    /// Returns the value of the raw key `key`, or `None` if it does not exist or has expired.
-    ///
-    /// `cf` names the column family; the empty string means `default`.
-    ///
-    /// # Errors
-    ///
-    /// - `InvalidCf` if `cf` is unknown, and `CfDeprecated` if it is not empty in API V2.
-    /// - The [common errors](Storage#errors) of reads.
-    pub fn raw_get(
-        &self,
-        ctx: Context,
-        cf: String,
-        key: Vec<u8>,
-        tracker: TrackerHandle,
-    ) -> impl Future<Output = Result<Option<Vec<u8>>>> + Send + 'static + use<E, L, F> {
-        self.get_one(RawGetCommand {
-            ctx,
-            cf,
-            key,
-            tracker,
-        })
-    }
-
     /// Returns the value of `key` in a snapshot.
     pub(crate) fn raw_value(
         &self,

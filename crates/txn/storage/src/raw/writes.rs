@@ -41,9 +41,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// # use setup::tracker;
     /// # let store = setup::Store::new();
     /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// use storage::RawGetCommand;
+    ///
     /// let cf = || "default".to_owned();
     /// let key = || b"k".to_vec();
-    /// let get = || stepper.block_on(storage.raw_get(ctx.clone(), cf(), key(), tracker()));
+    /// let get = || {
+    ///     let get = RawGetCommand::new(ctx.clone(), key(), tracker());
+    ///     stepper.block_on(storage.raw_get(get))
+    /// };
     ///
     /// let pair = (key(), b"v".to_vec());
     /// stepper.block_on(storage.raw_put(ctx.clone(), cf(), pair, 0, tracker()))?;

@@ -23,7 +23,9 @@ use kvproto_core::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, Pr
 use lock_manager::NoDetector;
 use online_config::ReadableSize;
 use runtime::{Instant, Stepper, VirtualClock};
-use storage::{Commit, Config, Error, Prewrite, RawScanRequest, ScanOptions, Storage};
+use storage::{
+    Commit, Config, Error, Prewrite, RawGetCommand, RawScanRequest, ScanOptions, Storage,
+};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use crate::harness::{World, local_region, tracker};
@@ -183,7 +185,7 @@ impl Scene {
     fn get(&self, change: impl FnOnce(&mut Context)) -> Response {
         let ctx = self.context(change);
         self.storage
-            .raw_get(ctx, String::new(), b"k".to_vec(), tracker())
+            .raw_get(RawGetCommand::new(ctx, b"k".to_vec(), tracker()))
             .boxed()
     }
 

@@ -3,7 +3,7 @@
 use concurrency_manager::{LockGuard, MemoryLock};
 use futures::FutureExt as _;
 use kvproto_core::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
-use storage::{Config, Error, Prewrite, PrewriteResult, Result, ScanOptions};
+use storage::{Config, Error, GetCommand, Prewrite, PrewriteResult, Result, ScanOptions};
 use txn_types::{Key, Lock, LockType, TimeStamp};
 
 use crate::harness::{World, tracker};
@@ -39,7 +39,8 @@ fn publish(world: &World, name: &str, lock_type: LockType, one_pc: bool) -> Lock
 }
 
 fn get(world: &World, ctx: Context, ts: TimeStamp) -> Result<bool> {
-    let read = world.storage.get(ctx, key("k"), ts, false, tracker());
+    let command = GetCommand::new(ctx, key("k"), ts, tracker());
+    let read = world.storage.get(command);
     world.run(read).map(|found| found.is_some())
 }
 

@@ -210,8 +210,7 @@ proptest! {
         let taken = results.0.lock();
         prop_assert_eq!(taken.results.len(), gets.len());
         for (get, result) in gets.into_iter().zip(&taken.results) {
-            let RawGetCommand { ctx, cf, key, tracker } = get;
-            let alone = world.run(world.storage.raw_get(ctx, cf, key, tracker));
+            let alone = world.run(world.storage.raw_get(get));
             prop_assert_eq!(format!("{alone:?}"), format!("{result:?}"));
         }
     }

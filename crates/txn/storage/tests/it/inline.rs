@@ -6,7 +6,10 @@ use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use futures::FutureExt as _;
 use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use mvcc::ValueEntry;
-use storage::{AcquirePessimisticLock, Error, PessimisticLocked, RawScanRequest, Result};
+use storage::{
+    AcquirePessimisticLock, Error, GetCommand, PessimisticLocked, RawGetCommand, RawScanRequest,
+    Result,
+};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use crate::harness::{World, tracker};
@@ -29,9 +32,12 @@ fn get<K: KvEngine>(
     key: &[u8],
 ) -> impl Future<Output = Result<Option<ValueEntry>>> + use<K> {
     let ts = TimeStamp::new(1000);
-    world
-        .storage
-        .get(world.context(), Key::from_raw(key), ts, false, tracker())
+    world.storage.get(GetCommand::new(
+        world.context(),
+        Key::from_raw(key),
+        ts,
+        tracker(),
+    ))
 }
 
 fn raw_get<K: KvEngine>(
@@ -40,7 +46,7 @@ fn raw_get<K: KvEngine>(
 ) -> impl Future<Output = Result<Option<Vec<u8>>>> + use<K> {
     world
         .storage
-        .raw_get(world.context(), String::new(), key.to_vec(), tracker())
+        .raw_get(RawGetCommand::new(world.context(), key.to_vec(), tracker()))
 }
 
 fn value(found: Result<Option<ValueEntry>>) -> Option<Vec<u8>> {
@@ -73,7 +79,7 @@ fn errors_are_returned_inline() {
     ctx.set_region_id(77);
     let elsewhere = world
         .storage
-        .raw_get(ctx, String::new(), b"r".to_vec(), tracker())
+        .raw_get(RawGetCommand::new(ctx, b"r".to_vec(), tracker()))
         .now_or_never()
         .unwrap();
     let Err(Error::Kv(kv::Error::Region(error))) = elsewhere else {
@@ -189,13 +195,8 @@ fn the_cost_of_a_get_counts_once() {
     }
     let account = tracker();
     let ts = TimeStamp::new(1000);
-    let found = world.storage.get(
-        world.context(),
-        Key::from_raw(b"a"),
-        ts,
-        false,
-        account.clone(),
-    );
+    let command = GetCommand::new(world.context(), Key::from_raw(b"a"), ts, account.clone());
+    let found = world.storage.get(command);
     assert_eq!(value(world.run(found)).unwrap(), b"v");
     account.with(|account| {
         assert_eq!(account.scan.processed_versions, 1);

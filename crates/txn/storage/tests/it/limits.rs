@@ -3,8 +3,8 @@
 use engine_traits::Cf;
 use kvproto_core::kvrpcpb::{self, APIVersion, Op};
 use storage::{
-    AcquirePessimisticLock, CheckSecondaryLocks, Commit, Error, Flush, Prewrite, RawScanRequest,
-    ScanOptions,
+    AcquirePessimisticLock, CheckSecondaryLocks, Commit, Error, Flush, GetCommand, Prewrite,
+    RawGetCommand, RawScanRequest, ScanOptions,
 };
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
@@ -30,7 +30,7 @@ fn api_version_is_checked_where_the_protocol_says() {
     let ts = TimeStamp::new(5);
     let storage = &world.storage;
     let get = world
-        .run(storage.get(ctx(), key(), ts, false, tracker()))
+        .run(storage.get(GetCommand::new(ctx(), key(), ts, tracker())))
         .unwrap_err();
     assert_eq!(get.to_string(), text("get"));
     let batch = world.run(storage.batch_get(ctx(), vec![key()], ts, false, tracker()));
@@ -51,7 +51,7 @@ fn api_version_is_checked_where_the_protocol_says() {
     let rejected = world.run(storage.sched_txn_command(prewrite, tracker()));
     assert_eq!(rejected.unwrap_err().to_string(), text("prewrite"));
 
-    let raw = world.run(storage.raw_get(ctx(), String::new(), b"r".to_vec(), tracker()));
+    let raw = world.run(storage.raw_get(RawGetCommand::new(ctx(), b"r".to_vec(), tracker())));
     assert_eq!(raw.unwrap_err().to_string(), text("raw_get"));
     let pair = (b"r".to_vec(), b"v".to_vec());
     let raw = world.run(storage.raw_put(ctx(), String::new(), pair, 0, tracker()));
@@ -89,9 +89,8 @@ fn region_errors_come_through_as_they_are() {
     let world = World::new(1);
     let mut ctx = world.context();
     ctx.mut_peer().set_store_id(77);
-    let read = world
-        .storage
-        .raw_get(ctx.clone(), String::new(), b"k".to_vec(), tracker());
+    let command = RawGetCommand::new(ctx.clone(), b"k".to_vec(), tracker());
+    let read = world.storage.raw_get(command);
     let Err(Error::Kv(kv::Error::Region(error))) = world.run(read) else {
         panic!("a region error");
     };

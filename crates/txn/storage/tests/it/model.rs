@@ -19,8 +19,8 @@ use kvproto_core::kvrpcpb;
 use mvcc::Error as MvccError;
 use runtime::Rng;
 use storage::{
-    BatchRollback, CheckTxnStatus, Commit, Config, Error, Prewrite, ResolveLock, ScanOptions,
-    TxnStatus,
+    BatchRollback, CheckTxnStatus, Commit, Config, Error, GetCommand, Prewrite, ResolveLock,
+    ScanOptions, TxnStatus,
 };
 use txn_types::{Key, TimeStamp};
 
@@ -101,13 +101,13 @@ impl<K: KvEngine> History<'_, K> {
 
     async fn read(&self, key: &[u8], ts: u64) -> Option<RawValue> {
         loop {
-            let get = self.world.storage.get(
+            let command = GetCommand::new(
                 self.world.context(),
                 Key::from_raw(key),
                 TimeStamp::new(ts),
-                false,
                 tracker(),
             );
+            let get = self.world.storage.get(command);
             match get.await {
                 Ok(found) => return found.map(|entry| entry.value),
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => self.resolve(&lock, ts).await,

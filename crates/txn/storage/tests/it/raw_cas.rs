@@ -7,7 +7,7 @@
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
 use engine_mem::MemEngine;
 use futures::future::{BoxFuture, FutureExt, join, join_all};
-use storage::{CasRequest, CasResult, Config};
+use storage::{CasRequest, CasResult, Config, RawGetCommand};
 
 use crate::harness::{World, tracker};
 
@@ -43,9 +43,8 @@ fn cas<F: KvFormat>(
 }
 
 fn get<F: KvFormat>(world: &Store<F>) -> Option<Vec<u8>> {
-    let read = world
-        .storage
-        .raw_get(world.context(), String::new(), KEY.to_vec(), tracker());
+    let command = RawGetCommand::new(world.context(), KEY.to_vec(), tracker());
+    let read = world.storage.raw_get(command);
     world.run(read).unwrap()
 }
 

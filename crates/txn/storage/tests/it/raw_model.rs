@@ -14,7 +14,7 @@ use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine};
 use kvproto_core::kvrpcpb::{ChecksumAlgorithm, KeyRange};
 use runtime::Rng;
-use storage::{CasRequest, Checksum, Config, RawKvPair, RawScanRequest, Storage};
+use storage::{CasRequest, Checksum, Config, RawGetCommand, RawKvPair, RawScanRequest, Storage};
 use test_tools::tier;
 
 use crate::harness::{World, tracker};
@@ -261,7 +261,7 @@ impl<K: KvEngine, F: KvFormat> History<K, F> {
         let (key, now) = (self.key(), self.now());
         let (ctx, cf, storage) = (self.world.context(), String::new(), self.storage());
         let run = |what: &str| format!("{what} of {key:?} at {now}");
-        let get = storage.raw_get(ctx.clone(), cf.clone(), key.clone(), tracker());
+        let get = storage.raw_get(RawGetCommand::new(ctx.clone(), key.clone(), tracker()));
         assert_eq!(
             self.world.run(get).unwrap(),
             self.model.get(&key, now),

@@ -23,7 +23,8 @@ use mvcc::Error as MvccError;
 use online_config::ReadableDuration;
 use runtime::{Rng, Stepper};
 use storage::{
-    AcquirePessimisticLock, Commit, Config, Error, KeyLocked, Prewrite, Storage, TxnCommand,
+    AcquirePessimisticLock, Commit, Config, Error, GetCommand, KeyLocked, Prewrite, Storage,
+    TxnCommand,
 };
 use txn_types::{Key, TimeStamp};
 
@@ -228,7 +229,8 @@ impl Counters {
 
     fn get(&self, counter: u64, at: u64) -> Option<u64> {
         let (ctx, key) = (self.region.context(), Key::from_raw(&key(counter)));
-        let get = self.storage.get(ctx, key, at.into(), false, tracker());
+        let command = GetCommand::new(ctx, key, at.into(), tracker());
+        let get = self.storage.get(command);
         match wait(get) {
             Ok(found) => Some(number(found.map(|entry| entry.value))),
             Err(Error::Mvcc(MvccError::KeyIsLocked(_))) => None,

@@ -9,8 +9,8 @@ use kvproto_core::kvrpcpb;
 use storage::txn::command::TxnCommand;
 use storage::{
     BatchRollback, CasRequest, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit,
-    Error, Prewrite, RawScanRequest, ResolveLock, Result, ScanOptions, SecondaryLocksStatus,
-    TxnHeartBeat, TxnStatus,
+    Error, GetCommand, Prewrite, RawGetCommand, RawScanRequest, ResolveLock, Result, ScanOptions,
+    SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
 };
 use txn_types::{
     Key, LastChange, Lock, LockType, Protected, SharedLocks, TimeStamp, Write, WriteType,
@@ -240,10 +240,10 @@ impl<F: KvFormat> World<MemEngine, F> {
         let bound = |field| call.text(field).map(|text| Key::from_raw(&parse_key(text)));
         Some(match call.name.as_str() {
             "get" => {
-                let need = call.flag("need-commit-ts");
-                let read = self
-                    .storage
-                    .get(ctx, key("key"), call.ts("ts"), need, tracker());
+                let read = self.storage.get(GetCommand {
+                    need_commit_ts: call.flag("need-commit-ts"),
+                    ..GetCommand::new(ctx, key("key"), call.ts("ts"), tracker())
+                });
                 self.run(read).map(|found| vec![entry(found)])
             }
             "batch-get" => {
@@ -323,7 +323,10 @@ impl<F: KvFormat> World<MemEngine, F> {
                     .map(|()| ok())
             }
             "raw-get" => self
-                .run(storage.raw_get(ctx, cf, key, tracker()))
+                .run(storage.raw_get(RawGetCommand {
+                    cf,
+                    ..RawGetCommand::new(ctx, key, tracker())
+                }))
                 .map(|found| vec![value(found.as_deref())]),
             "raw-batch-get" => self
                 .run(storage.raw_batch_get(ctx, cf, call.keys("keys"), tracker()))

@@ -12,8 +12,8 @@ use kvproto_core::kvrpcpb::{self, PrewriteRequest_PessimisticAction as Action};
 use mvcc::{Error as MvccError, WriteConflictReason};
 use runtime::{Rng, Runtime};
 use storage::{
-    AcquirePessimisticLock, BatchRollback, Commit, Error, KeyLocked, PessimisticRollback, Prewrite,
-    TxnCommand, TxnHeartBeat,
+    AcquirePessimisticLock, BatchRollback, Commit, Error, GetCommand, KeyLocked,
+    PessimisticRollback, Prewrite, TxnCommand, TxnHeartBeat,
 };
 use txn_types::{Key, TimeStamp};
 
@@ -143,10 +143,10 @@ impl<K: KvEngine> Clients<'_, K> {
             let mut ctx = self.world.context();
             ctx.set_resolved_locks(passed.clone());
             let key = Key::from_raw(key);
-            let get = self
-                .world
-                .storage
-                .get(ctx, key, TimeStamp::new(ts), false, tracker());
+            let get =
+                self.world
+                    .storage
+                    .get(GetCommand::new(ctx, key, TimeStamp::new(ts), tracker()));
             match get.await {
                 Ok(found) => return found.map(|entry| entry.value),
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => {

@@ -23,8 +23,8 @@ use lock_manager::Detector;
 use runtime::Stepper;
 use storage::{
     AcquirePessimisticLock, CasRequest, CasResult, CausalTs, CheckTxnStatus, Cleanup, Config,
-    Error, PessimisticLocked, PessimisticRollback, Prewrite, PrewriteResult, ResolveLock, Storage,
-    TsoSource, TxnCommand, TxnHeartBeat,
+    Error, GetCommand, PessimisticLocked, PessimisticRollback, Prewrite, PrewriteResult,
+    ResolveLock, Storage, TsoSource, TxnCommand, TxnHeartBeat,
 };
 use txn_types::{Key, TimeStamp};
 use yatp::Pool;
@@ -283,7 +283,8 @@ fn commands_are_never_processed_on_a_follower() {
     to_leader("the question whether a range can be deleted");
 
     let key = Key::from_raw(b"a");
-    let read = store.storage.get(ctx(), key, 25.into(), false, tracker());
+    let command = GetCommand::new(ctx(), key, 25.into(), tracker());
+    let read = store.storage.get(command);
     assert!(store.run(read).unwrap().is_some());
     let request_contexts = store.regions.take_request_contexts();
     assert!(
@@ -343,7 +344,7 @@ fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
         let mut ctx = Store::<ApiV1>::context(NEAR);
         ctx.set_replica_read(follower);
         ctx.set_stale_read(stale);
-        storage::GetCommand {
+        GetCommand {
             ctx,
             key: Key::from_raw(b"a"),
             ts: ts.into(),

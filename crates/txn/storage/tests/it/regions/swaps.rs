@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use runtime::Rng;
+use storage::RawGetCommand;
 
 use super::*;
 
@@ -119,7 +120,8 @@ fn every_acknowledged_swap_is_part_of_one_history() {
         for key in 0..KEYS {
             let ctx = Store::<ApiV1>::context(region_of(key));
             let name = key.to_be_bytes().to_vec();
-            let read = store.storage.raw_get(ctx, String::new(), name, tracker());
+            let command = RawGetCommand::new(ctx, name, tracker());
+            let read = store.storage.raw_get(command);
             let mut value = store.run(read).unwrap();
             let mut on_the_way = 0;
             while let Some(at) = value {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use api_version::ApiV2;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use storage::RawGetCommand;
 
 use super::*;
 
@@ -44,8 +45,9 @@ fn put(store: &Store<ApiV2>, value: &[u8]) -> Response<()> {
 }
 
 fn value(store: &Store<ApiV2>) -> Option<Vec<u8>> {
-    let (ctx, cf) = (Store::<ApiV2>::context(NEAR), String::new());
-    let read = store.storage.raw_get(ctx, cf, b"rk".to_vec(), tracker());
+    let ctx = Store::<ApiV2>::context(NEAR);
+    let command = RawGetCommand::new(ctx, b"rk".to_vec(), tracker());
+    let read = store.storage.raw_get(command);
     store.run(read).unwrap()
 }
 
