@@ -134,7 +134,7 @@ pub fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
     let version = TimeStamp::from(req.get_version());
     let start = Key::from_raw(req.get_start_key());
     let end = bound(req.get_end_key());
-    let read = storage.scan_into(req.take_context(), (start, end), options, version, tracker);
+    let read = storage.scan_into(req.take_context(), start, end, options, version, tracker);
     async move {
         respond(region_id, read.await, |resp, rows: EncodedRows| {
             rows.fill(resp, region_id);

@@ -164,7 +164,7 @@ impl Engine for RegionEngine {
                 return Poll::Pending;
             }
             let check = |region: &metapb::Region| check_ranges(region, &ctx.key_ranges);
-            Poll::Ready(state.snapshot(&ctx.ctx, (ctx.start_ts, ctx.flashback), check))
+            Poll::Ready(state.snapshot(&ctx.ctx, ctx.start_ts, ctx.flashback, check))
         })
     }
 
@@ -183,7 +183,7 @@ impl Engine for RegionEngine {
             Some(key) => check_key(region, key.as_encoded()),
             None => Ok(()),
         };
-        let snapshot = state.snapshot(ctx, (start_ts, false), check);
+        let snapshot = state.snapshot(ctx, start_ts, false, check);
         Some(snapshot.map(RegionSnapshot::of_memory))
     }
 

@@ -70,7 +70,8 @@ impl State {
     pub(crate) fn snapshot(
         &mut self,
         ctx: &Context,
-        (start_ts, is_flashback): (TimeStamp, bool),
+        start_ts: TimeStamp,
+        is_flashback: bool,
         check: impl FnOnce(&metapb::Region) -> Result<()>,
     ) -> Result<RegionSnapshot<MemSnapshot>> {
         let data = self.disk.snapshot();

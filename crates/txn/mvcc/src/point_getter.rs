@@ -94,10 +94,13 @@ impl<S: Snapshot> PointGetter<S> {
         let user_key = key.as_encoded();
         match newest_data(&self.snapshot, cursor, user_key, self.view.ts, &options)? {
             None => Ok(None),
-            Some(version) => {
-                self.view
-                    .read_version(&self.snapshot, user_key, version, &mut self.statistics.data)
-            }
+            Some((commit_ts, write)) => self.view.read_version(
+                &self.snapshot,
+                user_key,
+                commit_ts,
+                write,
+                &mut self.statistics.data,
+            ),
         }
     }
 

@@ -82,23 +82,26 @@ impl MvccTxn {
         self.modifies.push(modify);
     }
 
-    fn change_lock(&mut self, key: Key, modify: Modify) {
-        match self.locks.get(&key) {
-            Some(at) => {
-                let place = &mut self.modifies[*at];
-                self.write_size = self.write_size - place.size() + modify.size();
-                *place = modify;
-            }
-            None => {
-                self.locks.insert(key, self.modifies.len());
-                self.push(modify);
-            }
-        }
+    /// Adds the modification of a lock, in the place of an earlier one of the same key.
+    fn change_lock(&mut self, modify: Modify) {
+        let Some(&index) = self.locks.get(modify.key()) else {
+            self.locks.insert(modify.key().clone(), self.modifies.len());
+            return self.push(modify);
+        };
+
+        let earlier = &mut self.modifies[index];
+        assert!(
+            earlier.key() == modify.key(),
+            "the index of a lock is stable"
+        );
+
+        self.write_size = self.write_size - earlier.size() + modify.size();
+        *earlier = modify;
     }
 
     /// Writes a lock.
     pub fn put_lock(&mut self, key: Key, lock: &Lock) {
-        self.change_lock(key.clone(), Modify::Put(Cf::Lock, key, lock.to_bytes()));
+        self.change_lock(Modify::Put(Cf::Lock, key, lock.to_bytes()));
     }
 
     /// Writes a container of shared locks, or removes the lock if the container is empty. Only the
@@ -111,24 +114,30 @@ impl MvccTxn {
         left: Option<(TimeStamp, Option<TimeStamp>)>,
     ) {
         if !locks.is_empty() {
-            self.change_lock(key.clone(), Modify::Put(Cf::Lock, key, locks.to_bytes()));
+            self.change_lock(Modify::Put(Cf::Lock, key, locks.to_bytes()));
             return;
         }
+
         match left {
             Some((start_ts, commit_ts)) => self.unlock(key, start_ts, commit_ts),
-            None => self.change_lock(key.clone(), Modify::Delete(Cf::Lock, key)),
+            None => self.change_lock(Modify::Delete(Cf::Lock, key)),
         }
     }
 
     /// Removes the lock of the transaction `start_ts`. `commit_ts` is its commit timestamp, if it
     /// committed.
     pub fn unlock(&mut self, key: Key, start_ts: TimeStamp, commit_ts: Option<TimeStamp>) {
+        assert!(
+            commit_ts.is_none_or(|commit_ts| commit_ts > start_ts),
+            "a transaction commits after its start"
+        );
+
         self.released.push(ReleasedLock {
             key: key.clone(),
             start_ts,
             commit_ts,
         });
-        self.change_lock(key.clone(), Modify::Delete(Cf::Lock, key));
+        self.change_lock(Modify::Delete(Cf::Lock, key));
     }
 
     /// Writes a value that is too long for the lock.
@@ -154,10 +163,11 @@ impl MvccTxn {
     /// Returns the effect of the modifications so far on the lock of `key`. A command that handles
     /// several locks of one key must see its own earlier changes.
     pub fn pending_lock(&self, key: &Key) -> Result<PendingLock> {
-        let Some(at) = self.locks.get(key) else {
+        let Some(&index) = self.locks.get(key) else {
             return Ok(PendingLock::Untouched);
         };
-        match &self.modifies[*at] {
+
+        match &self.modifies[index] {
             Modify::Put(_, _, bytes) => LockValue::parse(bytes)
                 .map(PendingLock::Present)
                 .map_err(|error| Error::corruption(Cf::Lock, key.as_encoded(), error)),

@@ -134,7 +134,8 @@ impl ReadView {
         &self,
         snapshot: &S,
         user_key: &[u8],
-        (commit_ts, write): (TimeStamp, Write),
+        commit_ts: TimeStamp,
+        write: Write,
         data: &mut CfStatistics,
     ) -> Result<Option<ValueEntry>> {
         if write.write_type != WriteType::Put {

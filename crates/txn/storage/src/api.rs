@@ -39,7 +39,8 @@ pub(crate) fn check_txn_range(
     storage: ApiVersion,
     ctx: &Context,
     kind: CommandKind,
-    (lower, upper): (Option<&Key>, Option<&Key>),
+    lower: Option<&Key>,
+    upper: Option<&Key>,
 ) -> Result<()> {
     let raw = raw_keys([lower, upper].into_iter().flatten())?;
     let mut raw = raw.iter().map(Vec::as_slice);

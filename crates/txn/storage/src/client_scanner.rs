@@ -49,7 +49,8 @@ impl<S: Snapshot> ClientScanner<S> {
         snapshot: S,
         view: ReadView,
         direction: Direction,
-        (lower, upper): (Option<Key>, Option<Key>),
+        lower: Option<Key>,
+        upper: Option<Key>,
         reserved_keys: ReservedKeys,
     ) -> Result<Self> {
         let range = (lower.clone(), upper.clone());

@@ -89,7 +89,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         &self,
         ctx: &Context,
         ts: TimeStamp,
-        (lower, upper): (Option<&Key>, Option<&Key>),
+        lower: Option<&Key>,
+        upper: Option<&Key>,
     ) -> Result<()> {
         let Some(checker) = LockChecker::new(ctx, ts) else {
             return Ok(());
@@ -110,7 +111,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     pub(crate) fn check_no_memory_locks(
         &self,
         max_version: TimeStamp,
-        (lower, upper): (Option<&Key>, Option<&Key>),
+        lower: Option<&Key>,
+        upper: Option<&Key>,
     ) -> Result<()> {
         let check = |key: &Key, found: &MemoryLock| {
             if found.lock.ts > max_version {

@@ -42,8 +42,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 concurrency_manager.renew_limit_for(ts).await;
                 concurrency_manager.update_max_ts(ts, "read_index")?;
                 for (start, end) in &ranges {
-                    let range = (Some(start), end.as_ref());
-                    this.check_memory_lock_range(&of_replica, ts, range)?;
+                    this.check_memory_lock_range(&of_replica, ts, Some(start), end.as_ref())?;
                 }
             }
             let leader_ctx = SnapshotContext {

@@ -100,7 +100,8 @@ impl ReadPool {
         kind: &'static str,
         ctx: &Context,
         ts: TimeStamp,
-        (bytes, keys): (usize, usize),
+        bytes: usize,
+        keys: usize,
     ) -> Result<ReadTicket> {
         metrics::COMMANDS.add([kind], 1);
         let mut options = TaskOptions {
@@ -229,7 +230,7 @@ impl ReadPool {
                     }
                     polled
                 });
-                let result = in_time(deadline, (&clock, &timer), throttle.run(timed)).await;
+                let result = in_time(deadline, &clock, &timer, throttle.run(timed)).await;
                 if !is_background {
                     let ended = clock.now();
                     service.record(ended, ended - begun);
@@ -253,7 +254,8 @@ impl ReadPool {
 /// Polls `work` until the deadline, which also applies while it waits for a snapshot.
 async fn in_time<T>(
     deadline: Deadline,
-    (clock, timer): (&Clock, &Timer),
+    clock: &Clock,
+    timer: &Timer,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let mut work = pin!(work);

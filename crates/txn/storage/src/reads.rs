@@ -58,6 +58,15 @@ pub struct ScanOptions {
     pub sample_step: usize,
 }
 
+/// The request of a [`Storage::scan_lock`].
+struct LockScan {
+    ctx: Context,
+    max_version: TimeStamp,
+    start: Option<Key>,
+    end: Option<Key>,
+    limit: usize,
+}
+
 /// Collects the result of [`Storage::scan_into`].
 pub trait ScanRows: Default + Send + 'static {
     /// Adds the next row.
@@ -283,7 +292,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         ts: TimeStamp,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<Vec<Result<KvPair>>>> + Send + 'static + use<E, L, F> {
-        self.scan_into(ctx, (start, end), options, ts, tracker)
+        self.scan_into(ctx, start, end, options, ts, tracker)
     }
 
     /// Like [`Storage::scan`], but lends each row to a new `R` instead of copying it.
@@ -294,7 +303,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     pub fn scan_into<R: ScanRows>(
         &self,
         ctx: Context,
-        (start, end): (Key, Option<Key>),
+        start: Key,
+        end: Option<Key>,
         options: ScanOptions,
         ts: TimeStamp,
         tracker: TrackerHandle,
@@ -302,15 +312,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         const KIND: &str = CommandKind::Scan.name();
         let this = self.clone();
         let keys = options.limit.saturating_mul(options.sample_step.max(1));
-        let ticket = self.admit_scan(KIND, &ctx, ts, (0, keys));
+        let ticket = self.admit_scan(KIND, &ctx, ts, 0, keys);
         self.spawn_read(ticket, &tracker.clone(), async move {
             let (lower, upper) = this.scan_bounds(&ctx, start, end, options.reverse)?;
             this.check_stale_read(&ctx, ts).await?;
             this.concurrency_manager.renew_limit_for(ts).await;
-            let range = (lower.as_ref(), upper.as_ref());
-            let span = KeySpan::of_range(range.0, range.1);
+            let span = KeySpan::of_range(lower.as_ref(), upper.as_ref());
             this.begin_reading_at(span, ts, KIND)?;
-            this.check_memory_lock_range(&ctx, ts, range)?;
+            this.check_memory_lock_range(&ctx, ts, lower.as_ref(), upper.as_ref())?;
             if options.limit == 0 {
                 return Ok(R::default());
             }
@@ -333,7 +342,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             };
             let metered = MeteredRead::begin(&snapshot);
             let mut scanner =
-                ClientScanner::new(snapshot, view, direction, (lower, upper), reserved_keys)?;
+                ClientScanner::new(snapshot, view, direction, lower, upper, reserved_keys)?;
             let rows = this.collect_rows(&mut scanner, options, metered).await;
             statistics::record(KIND, &scanner.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
@@ -404,8 +413,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         } else {
             (Some(start), end)
         };
-        let range = (lower.as_ref(), upper.as_ref());
-        check_txn_range(F::TAG, ctx, CommandKind::Scan, range)?;
+        check_txn_range(
+            F::TAG,
+            ctx,
+            CommandKind::Scan,
+            lower.as_ref(),
+            upper.as_ref(),
+        )?;
+
         // An inverted range is empty; regions and engines require ordered bounds.
         let upper = match (&lower, upper) {
             (Some(lower), Some(upper)) => Some(upper.max(lower.clone())),
@@ -468,12 +483,17 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             let concurrency_manager = &this.concurrency_manager;
             concurrency_manager.renew_limit_for(max_version).await;
             concurrency_manager.update_max_ts(max_version, KIND)?;
-            this.check_no_memory_locks(max_version, (start.as_ref(), end.as_ref()))?;
+            this.check_no_memory_locks(max_version, start.as_ref(), end.as_ref())?;
+
             let mut cost = Statistics::default();
-            let looked = (ctx, max_version, &tracker);
-            let locks = this
-                .collect_locks(looked, (start, end), limit, &mut cost)
-                .await;
+            let scan = LockScan {
+                ctx,
+                max_version,
+                start,
+                end,
+                limit,
+            };
+            let locks = this.collect_locks(scan, &tracker, &mut cost).await;
             statistics::record(KIND, &cost, &tracker);
             locks
         })
@@ -487,11 +507,18 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// snapshot afterwards: a lock that exists throughout is in one of the two.
     async fn collect_locks(
         &self,
-        (ctx, max_version, tracker): (Context, TimeStamp, &TrackerHandle),
-        (mut start, end): (Option<Key>, Option<Key>),
-        limit: usize,
+        scan: LockScan,
+        tracker: &TrackerHandle,
         cost: &mut Statistics,
     ) -> Result<Vec<LockInfo>> {
+        let LockScan {
+            ctx,
+            max_version,
+            mut start,
+            end,
+            limit,
+        } = scan;
+
         let limit = if limit == 0 { usize::MAX } else { limit };
         let fill_cache = !ctx.get_not_fill_cache();
         let look = || self.read_snapshot(ctx.clone(), max_version, Vec::new(), tracker);
@@ -501,9 +528,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         loop {
             let wanted = LOCKS_AT_A_TIME.min(limit - found.len());
             let filter = |_: &Key, lock: &txn_types::Lock| lock.ts <= max_version;
-            let range = (start.as_ref(), end.as_ref());
+
             let in_memory = match snapshot.memory_locks() {
-                Some(locks) => locks.scan(range.0, range.1, filter, wanted)?,
+                Some(locks) => locks.scan(start.as_ref(), end.as_ref(), filter, wanted)?,
                 None => Vec::new(),
             };
             snapshot = look().await?;
@@ -511,7 +538,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             let ScannedLocks {
                 mut locks,
                 mut next,
-            } = reader.scan_locks_beside(in_memory, range, filter, wanted)?;
+            } = reader.scan_locks_beside(
+                in_memory,
+                start.as_ref(),
+                end.as_ref(),
+                filter,
+                wanted,
+            )?;
             if let Some((key, _)) = locks.pop_if(|(key, _)| next.as_ref() == Some(&*key)) {
                 // Some of its members were left out.
                 let (key, behind) = point_range(&key);

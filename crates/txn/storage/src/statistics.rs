@@ -100,8 +100,9 @@ pub(crate) fn record_stages(
     });
 }
 
-/// Adds the wait for latches.
-pub(crate) fn record_latch_wait(tracker: &TrackerHandle, waited: Duration) {
+/// Records the wait of a command for its latches.
+pub(crate) fn record_latch_wait(kind: &'static str, tracker: &TrackerHandle, waited: Duration) {
+    metrics::LATCH_WAITS.observe(kind, waited.as_secs_f64());
     tracker.with(|details| details.write.latch_wait_ns += nanos(waited));
 }
 

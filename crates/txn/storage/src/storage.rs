@@ -12,6 +12,7 @@ use std::sync::Arc;
 use api_version::{ApiVersion, CommandKind, KvFormat};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::Cf;
+use futures::future::{Either, ready};
 use kv::{Engine, Modify, SnapshotContext};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
@@ -308,8 +309,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<E, L, F, C> {
         match command.check_api(F::TAG) {
-            Ok(()) => futures::future::Either::Left(command.run(&self.scheduler, tracker)),
-            Err(error) => futures::future::Either::Right(futures::future::ready(Err(error))),
+            Ok(()) => Either::Left(command.run(&self.scheduler, tracker)),
+            Err(error) => Either::Right(ready(Err(error))),
         }
     }
 
@@ -368,7 +369,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 return this.scheduler.snapshot(view, &deadline).await.map(drop);
             }
             this.scheduler
-                .run_blind(DELETE_RANGE, ctx, (modifies, Stamp::None), &[], tracker)
+                .run_blind(DELETE_RANGE, ctx, modifies, Stamp::None, &[], tracker)
                 .await
         }
     }
@@ -376,8 +377,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     fn check_delete_range(&self, ctx: &Context, start: &Key, end: &Key) -> Result<()> {
         // The deletion does not inspect the data, so it would also delete keys of another key mode
         // or keyspace in the range.
-        let range = (Some(start), Some(end));
-        check_txn_range(F::TAG, ctx, CommandKind::DeleteRange, range)?;
+        check_txn_range(
+            F::TAG,
+            ctx,
+            CommandKind::DeleteRange,
+            Some(start),
+            Some(end),
+        )?;
         self.limits.check_bound(start)?;
         self.limits.check_bound(end)?;
         if end.is_encoded_from(b"") {
@@ -398,7 +404,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         ts: TimeStamp,
         bytes: usize,
     ) -> Result<ReadTicket> {
-        self.reads.admit(kind, ctx, ts, (bytes, 1))
+        self.reads.admit(kind, ctx, ts, bytes, 1)
     }
 
     /// Admits a scan that may read `keys` keys.
@@ -407,9 +413,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         kind: &'static str,
         ctx: &Context,
         ts: TimeStamp,
-        (bytes, keys): (usize, usize),
+        bytes: usize,
+        keys: usize,
     ) -> Result<ReadTicket> {
-        self.reads.admit(kind, ctx, ts, (bytes, keys))
+        self.reads.admit(kind, ctx, ts, bytes, keys)
     }
 
     /// Runs a read on the read pool, if it was admitted.

@@ -159,7 +159,8 @@ impl Slot {
 impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     fn serve_batched<Req, Resp, Part, Fut>(
         &self,
-        (rpc, slot, peer): (RpcId, Slot, &str),
+        call: Call,
+        slot: Slot,
         caller: Option<&mut Caller>,
         request: Req,
         future: impl FnOnce(&Part, Req, TrackerHandle) -> Fut,
@@ -171,7 +172,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
     {
-        let call = self.begin(rpc, &request, slot.arrived, peer.to_owned());
         let reply = match slot.rejection() {
             Some(error) => Either::Right(ready(call.reject(error))),
             None => Either::Left(self.start(&call, caller, request, future)),
@@ -227,7 +227,8 @@ macro_rules! dispatch {
                     $($(Request::$case(request) => {
                         const RPC: RpcId = rpc_table::live(stringify!($handler));
                         let case: fn(messages::$response) -> Response = Response::$case;
-                        Some(self.serve_batched((RPC, slot, peer), caller, request, $future, case))
+                        let call = self.begin(RPC, &request, slot.arrived, peer.to_owned());
+                        Some(self.serve_batched(call, slot, caller, request, $future, case))
                     })?)*
                     _ => None,
                 }

@@ -119,7 +119,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Reads<'_, E, L, F> {
             ctx,
             ranges.collect(),
             self.start_ts,
-            (consumer, self.plan.len()),
+            consumer,
+            self.plan.len(),
             self.tracker.clone(),
         );
 

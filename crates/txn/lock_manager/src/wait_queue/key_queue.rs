@@ -348,7 +348,7 @@ impl<T> KeyQueue<T> {
     pub(super) fn edges(&self) -> impl Iterator<Item = (WaitFor, Instant)> + '_ {
         let (raw, hash) = self.name();
         self.waiters.iter().flat_map(move |(_, wait)| {
-            let edges = self.edges_named(wait, (raw.clone(), hash));
+            let edges = self.edges_named(wait, raw.clone(), hash);
             edges.map(|edge| (edge, wait.since))
         })
     }
@@ -370,9 +370,9 @@ impl<T> KeyQueue<T> {
         T: 'a,
     {
         if self.held {
-            let name = self.name();
+            let (raw, hash) = self.name();
             for wait in waits {
-                edges.extend(self.edges_named(wait, name.clone()));
+                edges.extend(self.edges_named(wait, raw.clone(), hash));
             }
         }
     }
@@ -380,7 +380,8 @@ impl<T> KeyQueue<T> {
     fn edges_named(
         &self,
         wait: &Wait<T>,
-        (key, key_hash): (Arc<[u8]>, u64),
+        key: Arc<[u8]>,
+        key_hash: u64,
     ) -> impl Iterator<Item = WaitFor> + use<'_, T> {
         let (txn, tag) = (wait.start_ts, wait.tag.clone());
         let owners = self.holder.owners().iter();

@@ -23,9 +23,11 @@ impl<S: Snapshot> SnapshotReader<S> {
     /// neither may be zero.
     pub fn scan_changed_keys(
         &mut self,
-        (start, end): (Option<&Key>, Option<&Key>),
+        start: Option<&Key>,
+        end: Option<&Key>,
         ts: TimeStamp,
-        (limit, passed): (usize, usize),
+        limit: usize,
+        passed: usize,
     ) -> Result<ChangedKeys> {
         let options = IterOptions {
             lower: start.map(|key| key.as_encoded().to_vec()),
@@ -34,7 +36,7 @@ impl<S: Snapshot> SnapshotReader<S> {
             ..IterOptions::default()
         };
         let mut cursor = Cursor::new(self.snapshot.iter(Cf::Write, options)?);
-        let found = collect(&mut cursor, ts, (limit, passed));
+        let found = collect(&mut cursor, ts, limit, passed);
         self.statistics.write.add(&cursor.take_statistics());
         found
     }
@@ -43,7 +45,8 @@ impl<S: Snapshot> SnapshotReader<S> {
 fn collect<I: EngineIterator>(
     cursor: &mut Cursor<I>,
     ts: TimeStamp,
-    (limit, mut passed): (usize, usize),
+    limit: usize,
+    mut passed: usize,
 ) -> Result<ChangedKeys> {
     let mut changed = ChangedKeys::default();
     let mut behind = Vec::new();

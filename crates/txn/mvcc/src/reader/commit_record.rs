@@ -43,18 +43,12 @@ impl TxnCommitRecord {
     /// Returns the timestamp and type of the record, if there is one.
     #[must_use]
     pub fn status(&self) -> Option<(TimeStamp, WriteType)> {
-        let (Self::SingleRecord { commit_ts, .. } | Self::OverlappedRollback { commit_ts }) = self
-        else {
-            return None;
-        };
-
-        // A rollback that is noted on another transaction's record has no write type of its own.
-        let write_type = match self {
-            Self::SingleRecord { write, .. } => write.write_type,
-            _ => WriteType::Rollback,
-        };
-
-        Some((*commit_ts, write_type))
+        match self {
+            Self::None { .. } => None,
+            Self::SingleRecord { commit_ts, write } => Some((*commit_ts, write.write_type)),
+            // It is noted on another transaction's record, and has no write type of its own.
+            Self::OverlappedRollback { commit_ts } => Some((*commit_ts, WriteType::Rollback)),
+        }
     }
 
     /// Returns the commit timestamp, if the transaction committed.

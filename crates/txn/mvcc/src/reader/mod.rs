@@ -85,6 +85,7 @@ impl<S: Snapshot> SnapshotReader<S> {
         let lock = parsed
             .transpose()
             .map_err(|error| Error::corruption(Cf::Lock, key.as_encoded(), error))?;
+
         if lock.is_some() {
             self.statistics.lock.processed_keys += 1;
         }
@@ -96,7 +97,8 @@ impl<S: Snapshot> SnapshotReader<S> {
         let Some(cursor) = self.versions.seek(&self.snapshot, key, ts)? else {
             return Ok(None);
         };
-        let commit_ts = cursor.version()?.1;
+
+        let (_, commit_ts) = cursor.version()?;
         let write = cursor.write()?.to_owned();
         cursor.count_processed();
         Ok(Some((commit_ts, write)))
@@ -168,6 +170,7 @@ impl<S: Snapshot> SnapshotReader<S> {
             max_skipped_internal: PROBE_SKIPPED_MAX,
             ..IterOptions::default()
         };
+
         let mut iter = self.snapshot.iter(Cf::Write, options)?;
         self.statistics.write.seek += 1;
         match engine_traits::EngineIterator::seek_to_first(&mut iter) {

@@ -56,7 +56,8 @@ impl<S: Snapshot> SnapshotReader<S> {
     pub fn scan_locks_beside(
         &mut self,
         mut in_memory: Vec<(Key, Lock)>,
-        (start, end): (Option<&Key>, Option<&Key>),
+        start: Option<&Key>,
+        end: Option<&Key>,
         filter: impl Fn(&Key, &Lock) -> bool,
         limit: usize,
     ) -> Result<ScannedLocks> {

@@ -103,13 +103,13 @@ fn lend_put<S: Snapshot, B>(
     } else if put.has_short_value {
         &cursors.short_value[..]
     } else {
-        let version = (&cursors.user_key[..], put.start_ts);
         let long_values = &mut cursors.long_values;
         long_values.get(
             &cursors.snapshot,
             &cursors.view,
             Direction::Backward,
-            version,
+            &cursors.user_key,
+            put.start_ts,
         )?
     };
 

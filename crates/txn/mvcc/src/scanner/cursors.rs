@@ -82,7 +82,8 @@ impl<S: Snapshot> Cursors<S> {
     pub(super) fn new(
         snapshot: S,
         view: ReadView,
-        (lower, upper): (Option<Key>, Option<Key>),
+        lower: Option<Key>,
+        upper: Option<Key>,
         extent: Extent,
     ) -> Result<Self> {
         // A span from the maximum timestamp on would serve no other scan.
@@ -263,10 +264,11 @@ impl<S: Snapshot> Cursors<S> {
     ) -> Result<Option<ValueEntry>> {
         match version {
             None => Ok(None),
-            Some(version) => self.view.read_version(
+            Some((commit_ts, write)) => self.view.read_version(
                 &self.snapshot,
                 &self.user_key,
-                version,
+                commit_ts,
+                write,
                 &mut self.statistics.data,
             ),
         }

@@ -46,9 +46,14 @@ pub(super) fn lend_newest<S: Snapshot, B>(
             _ if view.key_only => &[],
             Some(value) => value,
             None => {
-                let version = (key, write.start_ts);
                 let long_values = &mut cursors.long_values;
-                long_values.get(&cursors.snapshot, view, Direction::Forward, version)?
+                long_values.get(
+                    &cursors.snapshot,
+                    view,
+                    Direction::Forward,
+                    key,
+                    write.start_ts,
+                )?
             }
         };
 

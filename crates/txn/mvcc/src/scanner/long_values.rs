@@ -52,10 +52,11 @@ impl<S: Snapshot> LongValues<S> {
         snapshot: &S,
         view: &ReadView,
         direction: Direction,
-        (user_key, start_ts): (&[u8], TimeStamp),
+        user_key: &[u8],
+        start_ts: TimeStamp,
     ) -> Result<&[u8]> {
         if self.point_reads == self.point_reads_max {
-            match self.move_cursor(snapshot, view, direction, (user_key, start_ts)) {
+            match self.move_cursor(snapshot, view, direction, user_key, start_ts) {
                 Ok(()) => {
                     let cursor = self.cursor.as_ref().expect("it has just moved");
                     return Ok(cursor.value());
@@ -82,7 +83,8 @@ impl<S: Snapshot> LongValues<S> {
         snapshot: &S,
         view: &ReadView,
         direction: Direction,
-        (user_key, start_ts): (&[u8], TimeStamp),
+        user_key: &[u8],
+        start_ts: TimeStamp,
     ) -> Result<()> {
         user_key.clone_into(&mut self.buffer);
         codec::number::encode_u64_desc(&mut self.buffer, start_ts.into_inner());

@@ -92,9 +92,11 @@ impl<S: Snapshot> Scanner<S> {
         direction: Direction,
         range: (Option<Key>, Option<Key>),
     ) -> Result<Self> {
+        let (lower, upper) = range;
+
         Ok(Self {
             direction,
-            cursors: Cursors::new(snapshot, view, range, Extent::OneRange(direction))?,
+            cursors: Cursors::new(snapshot, view, lower, upper, Extent::OneRange(direction))?,
         })
     }
 

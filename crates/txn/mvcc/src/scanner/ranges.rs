@@ -96,7 +96,7 @@ impl<S: Snapshot> RangesScanner<S> {
                 let skipped_max = SKIPPED_MAX.min(ranges.len() * SKIPPED_PER_RANGE) as u64;
 
                 let extent = Extent::ManyRanges { skipped_max };
-                let cursors = Cursors::new(snapshot.clone(), view.clone(), (lower, upper), extent)?;
+                let cursors = Cursors::new(snapshot.clone(), view.clone(), lower, upper, extent)?;
                 shared = Some(Box::new(Scanner { direction, cursors }));
             }
             ranges.reverse();

@@ -128,29 +128,32 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         ctx: Context,
         ranges: Vec<KeyRange>,
         ts: TimeStamp,
-        (consumer, bytes): (C, usize),
+        consumer: C,
+        bytes: usize,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<C, E, L, F> {
         let consumer = OneTurnPerBatch::new(consumer);
 
-        read_ranges_in_turns(self, ctx, ranges, ts, (consumer, bytes), tracker)
+        read_ranges_in_turns(self, ctx, ranges, ts, consumer, bytes, tracker)
     }
 
-    /// Fails if a memory lock in one of the ranges blocks the read.
+    /// Fails if a memory lock in one of the ranges blocks the read. They all lie in
+    /// `[lower, upper)`.
     fn check_memory_locks_of(
         &self,
         ctx: &Context,
         ts: TimeStamp,
         ranges: &[ScanRange],
-        hull: (Option<&Key>, Option<&Key>),
+        lower: Option<&Key>,
+        upper: Option<&Key>,
     ) -> Result<()> {
         // Usually one check suffices, but a lock between two ranges must not block the read.
-        if ranges.len() > 1 && self.check_memory_lock_range(ctx, ts, hull).is_ok() {
+        if ranges.len() > 1 && self.check_memory_lock_range(ctx, ts, lower, upper).is_ok() {
             return Ok(());
         }
 
         ranges.iter().try_for_each(|range| {
-            self.check_memory_lock_range(ctx, ts, (Some(&range.lower), range.upper.as_ref()))
+            self.check_memory_lock_range(ctx, ts, Some(&range.lower), range.upper.as_ref())
         })
     }
 
@@ -181,7 +184,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         self.check_stale_read(&ctx, ts).await?;
         self.concurrency_manager.renew_limit_for(ts).await;
         self.begin_reading_at(span, ts, KIND)?;
-        self.check_memory_locks_of(&ctx, ts, &ranges, (lower.as_ref(), upper.as_ref()))?;
+        self.check_memory_locks_of(&ctx, ts, &ranges, lower.as_ref(), upper.as_ref())?;
 
         let view = ReadView {
             key_only: options.key_only,
@@ -242,7 +245,8 @@ pub fn read_ranges_in_turns<E: Engine, L: LockManager, F: KvFormat, C: TurnConsu
     ctx: Context,
     ranges: Vec<KeyRange>,
     ts: TimeStamp,
-    (consumer, bytes): (C, usize),
+    consumer: C,
+    bytes: usize,
     tracker: TrackerHandle,
 ) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<C, E, L, F> {
     let range_sizes = ranges

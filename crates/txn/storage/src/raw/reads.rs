@@ -261,7 +261,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let bytes = request_bytes(requests.iter().map(bound_bytes));
         let limits = requests.iter().map(|request| request.limit);
         let keys = limits.fold(0, usize::saturating_add);
-        let ticket = self.admit_scan(kind.name(), &ctx, TimeStamp::zero(), (bytes, keys));
+        let ticket = self.admit_scan(kind.name(), &ctx, TimeStamp::zero(), bytes, keys);
         self.spawn_read(ticket, &tracker.clone(), async move {
             for request in &requests {
                 let (lower, upper) = request.bounds();

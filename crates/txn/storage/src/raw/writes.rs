@@ -62,12 +62,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         &self,
         ctx: Context,
         cf: String,
-        (key, value): RawKvPair,
+        pair: RawKvPair,
         ttl: u64,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, F> {
-        let modifies =
-            self.put_modifies(CommandKind::RawPut, &ctx, &cf, vec![(key, value)], &[ttl]);
+        let modifies = self.put_modifies(CommandKind::RawPut, &ctx, &cf, vec![pair], &[ttl]);
         self.write_raw("raw_put", ctx, modifies, tracker)
     }
 
@@ -139,24 +138,23 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         end: Vec<u8>,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, F> {
-        let modifies = self.range_modifies(&ctx, &cf, &start, &end);
-        match modifies {
-            Err(error) => Either::Left(ready(Err(error))),
-            Ok(modifies) => {
-                let stripes = stripe::all(ctx.get_region_id());
-                let latches: Vec<&[u8]> = stripes.iter().map(Vec::as_slice).collect();
-                let kind = "raw_delete_range";
-                Either::Right(self.scheduler.run_blind(
-                    kind,
-                    ctx,
-                    (modifies, Stamp::None),
-                    &latches,
-                    tracker,
-                ))
-            }
-        }
+        let modifies = match self.range_modifies(&ctx, &cf, &start, &end) {
+            Ok(modifies) => modifies,
+            Err(error) => return Either::Left(ready(Err(error))),
+        };
+
+        // The deletion does not know its keys. Every compare-and-swap takes one of these latches.
+        let stripes = stripe::all(ctx.get_region_id());
+        let latches: Vec<&[u8]> = stripes.iter().map(Vec::as_slice).collect();
+
+        let kind = "raw_delete_range";
+        let write = self
+            .scheduler
+            .run_blind(kind, ctx, modifies, Stamp::None, &latches, tracker);
+        Either::Right(write)
     }
 
+    /// Writes `modifies` under the latches of their keys, unless the request was rejected.
     fn write_raw(
         &self,
         kind: &'static str,
@@ -164,20 +162,19 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         modifies: Result<Vec<Modify>>,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, F> {
-        match modifies {
-            Err(error) => Either::Left(ready(Err(error))),
-            Ok(modifies) => {
-                let keys: Vec<Key> = modifies.iter().map(modified_key).cloned().collect();
-                let latches: Vec<&[u8]> = keys.iter().map(Key::as_encoded).collect();
-                Either::Right(self.scheduler.run_blind(
-                    kind,
-                    ctx,
-                    (modifies, format::stamp::<F>()),
-                    &latches,
-                    tracker,
-                ))
-            }
-        }
+        let modifies = match modifies {
+            Ok(modifies) => modifies,
+            Err(error) => return Either::Left(ready(Err(error))),
+        };
+
+        let keys: Vec<Key> = modifies.iter().map(Modify::key).cloned().collect();
+        let latches: Vec<&[u8]> = keys.iter().map(Key::as_encoded).collect();
+
+        let stamp = format::stamp::<F>();
+        let write = self
+            .scheduler
+            .run_blind(kind, ctx, modifies, stamp, &latches, tracker);
+        Either::Right(write)
     }
 
     fn put_modifies(
@@ -255,11 +252,5 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             format::encode_key::<F>(start),
             end,
         )])
-    }
-}
-
-fn modified_key(modify: &Modify) -> &Key {
-    match modify {
-        Modify::Put(_, key, _) | Modify::Delete(_, key) | Modify::DeleteRange(_, key, _) => key,
     }
 }

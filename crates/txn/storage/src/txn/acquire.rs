@@ -43,7 +43,6 @@ use kv::{
     Engine, Modify, Snapshot, SnapshotContext, Subscribed, WriteData, WriteEvent, region_error,
 };
 use lock_manager::{Holder, LockManager, Wait, WakeUpMode};
-use mvcc::Statistics;
 use protobuf::Message as _;
 use runtime::Instant;
 use tracker::TrackerHandle;
@@ -51,7 +50,6 @@ use txn_types::{Key, LockValue};
 
 use super::actions::key_is_locked;
 use super::admission::Weight;
-use super::command::WriteContext;
 use super::commands::{
     ACQUIRE_KIND as KIND, AcquirePessimisticLock, Granted, LockDecision, PessimisticLocked,
 };
@@ -61,9 +59,10 @@ use super::inline_task::Place;
 use super::latch_guard::LatchGuard;
 use super::lock_waits::{LockResponder, PARKED_BYTES, Parked, tag};
 use super::scheduler::{Scheduler, task_options};
+use super::stages::Submission;
 use crate::deadline::Deadline;
 use crate::txn::actions::acquire_pessimistic_lock::KeyLocked;
-use crate::{Error, Result, metrics};
+use crate::{Error, Result, metrics, statistics};
 
 /// A lock request that is checking its keys under their latches.
 pub(super) struct Attempt {
@@ -71,11 +70,18 @@ pub(super) struct Attempt {
     pub(super) request: Box<AcquirePessimisticLock>,
     pub(super) responder: LockResponder,
     pub(super) deadline: Deadline,
-    /// The start and the end of its wait, if it has waited.
-    pub(super) waiting: Option<(Instant, Instant)>,
+    /// Set once it has waited: a resumed request that waits again gets no new timeout.
+    pub(super) waiting: Option<WaitPeriod>,
     /// The count of lost leaderships before it checked its keys.
     pub(super) departures: u64,
     pub(super) tracker: TrackerHandle,
+}
+
+/// The time for which a request waits for a lock.
+#[derive(Clone, Copy)]
+pub(super) struct WaitPeriod {
+    pub(super) since: Instant,
+    pub(super) until: Instant,
 }
 
 /// The state in which an attempt leaves its key.
@@ -124,6 +130,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     ) -> Result<impl Future<Output = Result<()>> + Send + Unpin + 'static + use<E, L>> {
         request.validate(&self.shared.limits)?;
         self.check_leader(&request.ctx)?;
+
         let deadline = Deadline::of(&request.ctx, &self.shared.clock);
         let weight = Weight {
             keys: request.keys.len(),
@@ -131,8 +138,9 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         };
         let place = self.place_of(weight);
         let options = task_options(&request.ctx, request.start_ts.into_inner());
-        self.check_wait(KIND, options, (&place, &deadline))?;
+        self.check_wait(KIND, options, &place, &deadline)?;
         let admission = self.admit_held(KIND, weight, &deadline)?;
+
         let this = self.clone();
         let started = self.shared.clock.now();
         let here = place.clone();
@@ -146,7 +154,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         };
         let work = async move {
             this.first_attempt(attempt, here).await;
-            this.observe(KIND, started);
+            this.record_duration(KIND, started);
             Ok(())
         };
         self.start(admission.cover(KIND, work), options, place)
@@ -154,38 +162,45 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
     /// Takes the latches and tries inline. A request that needs disk I/O restarts in the pool.
     async fn first_attempt(&self, mut attempt: Attempt, place: Place) {
-        let mut waited = Duration::ZERO;
-        let concurrency_manager = &self.shared.concurrency_manager;
-
         let request = &attempt.request;
         let newest_ts = request
             .start_ts
             .max(request.for_update_ts)
             .max(ts_before(request.min_commit_ts));
+
+        let concurrency_manager = &self.shared.concurrency_manager;
         concurrency_manager.renew_limit_for(newest_ts).await;
         if let Err(error) = concurrency_manager.check_ts(newest_ts, KIND) {
             return attempt.responder.send(Err(error.into()));
         }
 
+        // At most two rounds: the check in the pool always has a result.
+        let mut latch_wait = Duration::ZERO;
         loop {
             let keys = attempt.request.keys.iter();
             let keys = keys.map(|locked| locked.key.as_encoded());
-            let latches = self.shared.latches.set_for(keys);
-            let latch_requested_at = self.shared.clock.now();
-            let guard = match self.latch(latches, &attempt.deadline).await {
-                Ok(guard) => guard,
+            let latch_set = self.shared.latches.set_for(keys);
+
+            let guard = match self.latch(latch_set, &attempt.deadline).await {
+                Ok(latched) => {
+                    latch_wait += latched.waited;
+                    latched.guard
+                }
                 Err(error) => return attempt.responder.send(Err(error)),
             };
-            waited += self.shared.clock.now() - latch_requested_at;
+
             attempt.departures = self.shared.waits.departures();
-            let checked = match place.is_pool() {
-                true => Some(self.check_keys(&attempt).await),
-                false => self.check_keys_inline(&attempt),
+            let checked = if place.is_pool() {
+                Some(self.check_keys(&attempt).await)
+            } else {
+                self.check_keys_inline(&attempt)
             };
+
             if let Some(checked) = checked {
-                self.latched(KIND, waited, &attempt.tracker);
+                statistics::record_latch_wait(KIND, &attempt.tracker, latch_wait);
                 return drop(self.settle(guard, attempt, checked).await);
             }
+
             drop(guard);
             place.enter_pool().await;
         }
@@ -269,36 +284,17 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         snapshot: E::Snap,
         before_snapshot: Instant,
     ) -> Result<(LockDecision, E::Snap)> {
-        let shared = &self.shared;
-        let before_process = shared.clock.now();
-        let mut statistics = Statistics::default();
-        let mut ctx = WriteContext {
-            concurrency_manager: &shared.concurrency_manager,
-            clock: &shared.clock,
-            txn_status: &shared.txn_status,
-            statistics: &mut statistics,
-            limits: &shared.limits,
-            memory: &shared.memory,
-        };
-        let decision = attempt.request.decide(snapshot.clone(), &mut ctx);
-        if !decision.as_ref().is_err_and(Error::is_not_in_memory) {
-            let tracker = &attempt.tracker;
-            crate::statistics::record(KIND, &statistics, tracker);
-            let before_write = shared.clock.now();
-            crate::statistics::record_stages(
-                tracker,
-                before_snapshot,
-                before_process,
-                before_write,
-            );
-        }
-        let decision = decision?;
+        let decision = self.process(KIND, &attempt.tracker, before_snapshot, |ctx| {
+            attempt.request.decide(snapshot.clone(), ctx)
+        })?;
+
+        // GC may have removed the records that the request would have conflicted with.
         if let LockDecision::Granted(Granted {
             locks, modifies, ..
         }) = &decision
             && !(locks.is_empty() && modifies.is_empty())
         {
-            let safe_point = shared.concurrency_manager.safe_point();
+            let safe_point = self.shared.concurrency_manager.safe_point();
             let keys = attempt.request.keys.iter().map(|locked| &locked.key);
             safe_point.check_within(KeySpan::of_keys(keys), attempt.request.start_ts)?;
         }
@@ -347,7 +343,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         let put = |(key, lock): (Key, txn_types::Lock)| Modify::Put(Cf::Lock, key, lock.to_bytes());
         modifies.extend(locks.into_iter().map(put));
         let awaited = self.awaited_locks(&modifies);
-        let outcome = self.put_and_respond(guard, attempt, (modifies, snapshot.term()), output);
+        let outcome = self.put_and_respond(guard, attempt, modifies, snapshot.term(), output);
         match outcome.await {
             Ok(()) => {
                 self.update_holders(awaited);
@@ -363,7 +359,8 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         &self,
         guard: &mut LatchGuard,
         mut attempt: Attempt,
-        (modifies, term): (Vec<Modify>, Option<NonZeroU64>),
+        modifies: Vec<Modify>,
+        term: Option<NonZeroU64>,
         output: PessimisticLocked,
     ) -> std::result::Result<(), ()> {
         if !self.shared.waits.pipelined() {
@@ -414,16 +411,19 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         modifies: Vec<Modify>,
         term: Option<NonZeroU64>,
     ) -> Result<()> {
-        let data = WriteData {
-            modifies,
-            term,
-            deadline: attempt.deadline.at(),
-            ..WriteData::default()
+        let submission = Submission {
+            kind: KIND,
+            ctx: attempt.request.ctx.clone(),
+            data: WriteData {
+                modifies,
+                term,
+                ..WriteData::default()
+            },
+            deadline: attempt.deadline,
         };
-        let ctx = attempt.request.ctx.clone();
+
         attempt.responder.begin_to_write();
-        let how = (&attempt.deadline, &attempt.tracker);
-        self.write(KIND, ctx, data, how, (guard, None::<fn()>))
+        self.submit(submission, guard, &attempt.tracker, None::<fn()>)
             .await
     }
 
@@ -469,7 +469,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             return Some(attempt);
         }
         let now = self.shared.clock.now();
-        let Some(times) = self.waits_until(&attempt, now) else {
+        let Some(period) = self.wait_period(&attempt, now) else {
             return Some(attempt);
         };
         let start_ts = attempt.request.start_ts;
@@ -485,7 +485,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             let mut keys = attempt.request.keys.iter();
             let taken = keys.find(|locked| queues.is_turn_of_others(&locked.key, start_ts))?;
             let key = taken.key.clone();
-            Some(queues.enqueue_behind(&key, wait_of(unparked.take()?, times)))
+            Some(queues.enqueue_behind(&key, wait_of(unparked.take()?, period)))
         });
         if let Some(effects) = behind {
             self.arm();
@@ -494,14 +494,15 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         unparked
     }
 
-    /// Returns the start and the end of a blocked request's wait, or `None` if it must not wait.
-    fn waits_until(&self, attempt: &Attempt, now: Instant) -> Option<(Instant, Instant)> {
-        let times = attempt.waiting.or_else(|| {
-            let timeout = self.shared.waits.timeout(attempt.request.wait_timeout)?;
-            let until = now + timeout;
-            Some((now, attempt.deadline.at().map_or(until, |at| until.min(at))))
+    /// Returns the period of a blocked request's wait, or `None` if it must not wait.
+    fn wait_period(&self, attempt: &Attempt, now: Instant) -> Option<WaitPeriod> {
+        let period = attempt.waiting.or_else(|| {
+            let timeout_at = now + self.shared.waits.timeout(attempt.request.wait_timeout)?;
+            let deadline = attempt.deadline.at();
+            let until = deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline));
+            Some(WaitPeriod { since: now, until })
         });
-        times.filter(|(_, until)| *until > now)
+        period.filter(|period| period.until > now)
     }
 
     /// Gives up the request's turns on its other keys, which it will not lock while it waits for
@@ -526,13 +527,13 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     fn block(&self, attempt: Attempt, key: &Key, lock: LockValue) {
         let waits = &self.shared.waits;
         let now = self.shared.clock.now();
-        let Some(times) = self.waits_until(&attempt, now) else {
+        let Some(period) = self.wait_period(&attempt, now) else {
             attempt.responder.send(Err(key_is_locked(lock, key).into()));
             return;
         };
         let holder = Holder::new(&lock);
         let departures = attempt.departures;
-        let mut unparked = Some(wait_of(attempt, times));
+        let mut unparked = Some(wait_of(attempt, period));
         let parked = waits.with(|queues| {
             if waits.departures() != departures {
                 return None;
@@ -565,7 +566,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 }
 
 /// Converts a request into a queue entry.
-fn wait_of(attempt: Attempt, (since, until): (Instant, Instant)) -> Wait<Parked> {
+fn wait_of(attempt: Attempt, period: WaitPeriod) -> Wait<Parked> {
     let request = *attempt.request;
     let message = match request.mode {
         WakeUpMode::Retry => request.primary,
@@ -577,8 +578,8 @@ fn wait_of(attempt: Attempt, (since, until): (Instant, Instant)) -> Wait<Parked>
         shared: request.shared,
         first_lock: request.is_first_lock,
         overtaken: false,
-        since,
-        until,
+        since: period.since,
+        until: period.until,
         tag: tag(request.ctx.get_resource_group_tag()),
         payload_bytes: PARKED_BYTES + message.len(),
         payload: Parked {

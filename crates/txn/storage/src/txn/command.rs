@@ -109,8 +109,11 @@ pub(crate) fn decide<S: Snapshot, T>(
 ) -> Result<WriteResult<T>> {
     let mut txn = MvccTxn::new(start_ts);
     let mut reader = SnapshotReader::new(start_ts, snapshot, !request.get_not_fill_cache());
+
+    // The reads count even if the command fails.
     let output = decision(&mut txn, &mut reader);
     ctx.statistics.add(&reader.take_statistics());
+
     Ok(WriteResult::from_txn(txn, output?))
 }
 
@@ -126,7 +129,7 @@ pub struct TxnTarget<'a> {
 }
 
 /// A [`WriteCommand`] of one transaction over a list of keys, without values.
-pub trait KeyedCommand: Clone + Send + 'static {
+pub trait KeyedCommand: Clone + Send + Sync + 'static {
     /// The output of the command.
     type Output: Send + 'static;
 
@@ -182,17 +185,15 @@ impl<C: KeyedCommand> WriteCommand for C {
         snapshot: S,
         ctx: &mut WriteContext<'_>,
     ) -> Result<WriteResult<C::Output>> {
-        let TxnTarget {
-            ctx: request,
-            start_ts,
-            ..
-        } = self.target();
+        let target = self.target();
         let concurrency_manager = ctx.concurrency_manager;
-        let mut result = decide(start_ts, snapshot, request, ctx, |txn, reader| {
+
+        let mut result = decide(target.start_ts, snapshot, target.ctx, ctx, |txn, reader| {
             self.decide(txn, reader, concurrency_manager)
         })?;
+
         if let Some(commit_ts) = self.committed_at(&result.output) {
-            result.committed.push((start_ts, commit_ts));
+            result.committed.push((target.start_ts, commit_ts));
         }
         Ok(result)
     }
@@ -200,7 +201,7 @@ impl<C: KeyedCommand> WriteCommand for C {
 
 /// A command that is processed on one snapshot, under the latches of its keys, and writes once. A
 /// small command is cloned before it is tried inline.
-pub trait WriteCommand: Clone + Send + 'static {
+pub trait WriteCommand: Clone + Send + Sync + 'static {
     /// The output of the command.
     type Output: Send + 'static;
 

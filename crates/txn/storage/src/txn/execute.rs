@@ -1,19 +1,23 @@
-//! Executes an admitted command: latches, snapshot, processing, write and completion.
+//! Executes an admitted command. [`RunningCommand`] has a method for each step:
+//!
+//! 1. `latch` waits until no other command runs on the keys.
+//! 2. `snapshot` follows the latches, so it contains every earlier write of the keys.
+//! 3. `process` computes the modifications and the output from the snapshot.
+//! 4. `write` submits the modifications to the engine, and waits until they are applied.
+//! 5. `release` wakes the waiters of the locks that the write has removed, and frees the latches.
 //!
 //! The command runs in the pool or inline on its caller's thread: see [`super::inline_task`].
 //! Inline it is processed on data in memory only. A command that needs disk I/O or a long scan
-//! releases its latches and restarts in the pool.
+//! frees its latches and restarts in the pool.
 //!
-//! The engine may not know the outcome of a write that it has accepted. The client then gets an
+//! A step that fails ends the command, and dropping the [`RunningCommand`] frees its latches. The
+//! exception is a write whose outcome the engine does not know. The client then gets an
 //! undetermined result, no waiter is woken, and the keys stay latched: [`super::latch_guard`]
 //! explains why.
 //!
 //! Must never: hold a lock across an await, read a clock other than the injected one, block a
 //! caller's thread, or turn an unknown write outcome into a definite one.
 
-use std::future::Future;
-use std::num::NonZeroU64;
-use std::pin::pin;
 use std::time::Duration;
 
 use concurrency_manager::{KeySpan, TsOrigin};
@@ -21,377 +25,505 @@ use engine_traits::Cf;
 use futures::future::join;
 use kv::{Engine, Modify, Snapshot, SnapshotContext, WriteData};
 use kvproto_core::kvrpcpb::Context;
-use lock_manager::LockManager;
-use mvcc::Statistics;
+use lock_manager::{LockManager, ReleasedLock};
 use runtime::Instant;
 use tracker::TrackerHandle;
-use txn_types::{Key, KeyRange, hull};
+use txn_types::{Key, KeyRange, LockValue, TimeStamp, hull};
 
-use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
+use super::command::{Stamp, WriteCommand};
 use super::confirmation::{Claim, Confirmation, Effect};
-use super::early_response::{Early, write_and_notify};
+use super::early_response::Early;
 use super::inline_task::Place;
 use super::latch::LatchSet;
 use super::latch_guard::{InFlight, LatchGuard};
 use super::range_deletions::{DELETE_RANGE, Generation};
 use super::scheduler::Scheduler;
+use super::stages::Submission;
 use crate::deadline::Deadline;
 use crate::{Error, Result, metrics};
 
-/// The per-request state that every command needs.
-pub(super) struct CommandEnv {
-    pub(super) kind: &'static str,
-    pub(super) ctx: Context,
-    pub(super) deadline: Deadline,
-    pub(super) started: Instant,
-    /// The range deletions that had finished when the command started.
-    pub(super) generation: Generation,
-    pub(super) tracker: TrackerHandle,
+/// Runs a command. Returns its output, or `None` if that was sent early.
+///
+/// `running` is the last parameter so that it is dropped first: a command that fails frees its
+/// latches before `early` wakes its client.
+pub(super) async fn execute<E, L, C>(
+    command: C,
+    mut early: Early<C::Output>,
+    mut running: Box<RunningCommand<E, L>>,
+) -> Result<Option<C::Output>>
+where
+    E: Engine,
+    L: LockManager,
+    C: WriteCommand,
+{
+    let claim = Claim::of(&command);
+    running.check_claim(claim).await?;
+
+    let processed_inline = running.try_inline(&command).await?;
+    let mut processed = match processed_inline {
+        Some(processed) => processed,
+        None => {
+            running.latch(running.latch_set(&command)).await?;
+            let snapshot = running.snapshot(&command).await?;
+            running.process(command, snapshot)?
+        }
+    };
+
+    running.write(&mut processed, claim, &mut early).await?;
+    running.release(&mut processed).await;
+
+    Ok(processed.output)
 }
 
-/// A processed command, and the term of its snapshot.
-type Processed<T> = (WriteResult<T>, Option<NonZeroU64>);
+/// Runs a blind write: it reads nothing, so it needs no snapshot and no processing, and it wakes no
+/// lock waiter.
+pub(super) async fn execute_blind<E, L>(
+    mut modifies: Vec<Modify>,
+    stamp: Stamp,
+    latch_set: LatchSet,
+    mut running: Box<RunningCommand<E, L>>,
+) -> Result<()>
+where
+    E: Engine,
+    L: LockManager,
+{
+    running.latch(latch_set).await?;
 
-/// A processed command with its latches, and the time at which processing began.
-type Begun<T> = (LatchGuard, Instant, Processed<T>);
-
-impl<E: Engine, L: LockManager> Scheduler<E, L> {
-    /// Runs the command. Returns its output, or `None` if that was sent early.
-    pub(super) async fn execute<C: WriteCommand>(
-        self,
-        mut env: Box<CommandEnv>,
-        command: C,
-        mut early: Early<C::Output>,
-        place: Place,
-    ) -> Result<Option<C::Output>> {
-        let (stamp, flashback) = (command.stamp(), command.flashback());
-        let concurrency_manager = &self.shared.concurrency_manager;
-
-        let claim = Claim::of(&command);
-        concurrency_manager.renew_limit_for(claim.ts).await;
-        concurrency_manager.check_ts(claim.ts, C::KIND)?;
-
-        let (mut guard, before_snapshot, (processed, term)) =
-            self.begin(&env, command, &place).await?;
-
-        // The task would keep the space of a value that is moved only in parts.
-        let WriteResult {
-            mut modifies,
-            output,
-            released,
-            one_pc,
-            committed,
-            at_commit,
-            memory_locks,
-        } = std::convert::identity(processed);
-
-        let effect = Effect::of(&memory_locks, &committed);
-        guard.in_flight = InFlight::MemoryLocks(memory_locks);
-        let mut output = Some(output);
-        let awaited = self.awaited_locks(&modifies);
-
-        if !modifies.is_empty() {
-            // The waits are boxed, to keep the task small.
-            let unconfirmed_ts = match claim.confirmation(effect, concurrency_manager) {
-                Confirmation::Needless => None,
-                Confirmation::BeforeWrite(ts, origin) => {
-                    Box::pin(concurrency_manager.confirm_ts(ts, origin)).await;
-                    None
-                }
-                Confirmation::BeforeResponse(ts) => Some(ts),
-            };
-
-            self.stamp(stamp, &mut modifies, &mut guard).await?;
-
-            // The block submits the write, so the admission ends before the wait for its result.
-            let write = {
-                let deletions = &self.shared.range_deletions;
-                let _admission = deletions.admit(env.generation, &modifies)?;
-
-                let data = WriteData {
-                    modifies,
-                    term,
-                    one_pc,
-                    flashback,
-                    deadline: env.deadline.at(),
-                };
-                let notify = || early.notify(&mut output);
-                let notify = (at_commit && unconfirmed_ts.is_none()).then_some(notify);
-                let ctx = std::mem::take(&mut env.ctx);
-                let how = (&env.deadline, &env.tracker);
-                place.begin_to_write();
-                self.write(env.kind, ctx, data, how, (&mut guard, notify))
-            };
-
-            match unconfirmed_ts {
-                Some(ts) => {
-                    let confirmed = concurrency_manager.confirm_ts(ts, TsOrigin::Request);
-                    let (written, ()) = Box::pin(join(write, confirmed)).await;
-                    written?;
-                }
-                None => write.await?,
-            }
+    // The term is read before the timestamp is taken: see `max_ts_sync`.
+    let term = match stamp {
+        Stamp::None => None,
+        Stamp::Causal => {
+            let scheduler = &running.scheduler;
+            scheduler
+                .synced_term(&running.ctx, &running.deadline)
+                .await?
         }
-        for (start_ts, commit_ts) in committed {
-            self.shared.txn_status.insert(start_ts, commit_ts);
-        }
-        guard.in_flight = InFlight::Nothing;
-        self.update_holders(awaited);
-        let woke = self.wake_waiters(&mut guard, &released);
-        drop(guard);
-        let ended = self.shared.clock.now();
-        self.shared.service.record(ended, ended - before_snapshot);
-        self.observe(env.kind, env.started);
-        if woke {
-            // Inline, the releasing client would get its response before the woken waiters get
-            // theirs, return first with its next transaction, and starve them. From the pool the
-            // responses arrive in the order in which they were sent.
-            place.enter_pool().await;
-        }
-        Ok(output)
-    }
+    };
+    running.stamp(stamp, &mut modifies).await?;
 
-    /// Takes the latches and a snapshot, and processes the command. One that cannot be processed
-    /// inline restarts in the pool as if it had not been tried, so that higher-priority commands
-    /// also get the latches first.
-    async fn begin<C: WriteCommand>(
-        &self,
-        env: &CommandEnv,
-        command: C,
-        place: &Place,
-    ) -> Result<Begun<C::Output>> {
-        let CommandEnv {
-            ctx,
-            deadline,
-            started,
-            tracker,
-            ..
-        } = env;
-        let mut waited = Duration::ZERO;
-        if !place.is_pool() {
-            let latches = self.shared.latches.set_for(command.keys());
-            let latch_requested_at = self.shared.clock.now();
-            let guard = self.latch(latches, deadline).await?;
-            let begun = self.shared.clock.now();
-            waited = begun - latch_requested_at;
-            if let Some(processed) = self.decide_inline(&command, ctx, (begun, tracker)) {
-                self.latched(C::KIND, waited, tracker);
-                return Ok((guard, begun, processed?));
-            }
-            drop(guard);
-            place.enter_pool().await;
-        }
-        let latches = self.shared.latches.set_for(command.keys());
-        let latch_requested_at = self.shared.clock.now();
-        let guard = self.latch(latches, deadline).await?;
-        let begun = self.shared.clock.now();
-        self.latched(C::KIND, waited + (begun - latch_requested_at), tracker);
-        // Skip a command that has waited and would finish too late. Otherwise, under overload,
-        // every command would start at the last moment and miss its deadline. Allow 25% more than
-        // the mean, which many commands exceed.
-        let usual = self.shared.service.mean() * 5 / 4;
-        if begun - *started > usual && deadline.passes_within(usual, &self.shared.clock) {
-            return Err(Error::DeadlineExceeded);
-        }
-        let view = SnapshotContext {
-            flashback: command.flashback(),
-            ..SnapshotContext::new(ctx.clone())
-        };
-        let mut snapshot = self.snapshot(view, deadline).await?;
-        if command.needs_synced_max_ts() && !snapshot.max_ts_synced() {
-            snapshot = Box::pin(self.synced_snapshot(ctx, deadline)).await?;
-        }
-        deadline.check(&self.shared.clock)?;
-        let processed = self.decide(command, snapshot, begun, tracker);
-        Ok((guard, begun, processed?))
-    }
-
-    /// Processes the command inline. Returns `None` if that needs waiting or disk I/O.
-    fn decide_inline<C: WriteCommand>(
-        &self,
-        command: &C,
-        ctx: &Context,
-        (begun, tracker): (Instant, &TrackerHandle),
-    ) -> Option<Result<Processed<C::Output>>> {
-        let snapshot = self.memory_snapshot(ctx)?;
-        let is_unsynced = |snapshot: &E::Snap| !snapshot.max_ts_synced();
-        if command.needs_synced_max_ts() && snapshot.as_ref().is_ok_and(is_unsynced) {
-            return None;
-        }
-        let processed =
-            snapshot.and_then(|snapshot| self.decide(command.clone(), snapshot, begun, tracker));
-        let needs_io = |error: &Error| error.is_not_in_memory();
-        (!processed.as_ref().is_err_and(needs_io)).then_some(processed)
-    }
-
-    fn decide<C: WriteCommand>(
-        &self,
-        command: C,
-        snapshot: E::Snap,
-        before_snapshot: Instant,
-        tracker: &TrackerHandle,
-    ) -> Result<Processed<C::Output>> {
-        let (term, begins) = (snapshot.term(), command.begins());
-        let before_process = self.shared.clock.now();
-        let mut statistics = Statistics::default();
-        let mut ctx = WriteContext {
-            concurrency_manager: &self.shared.concurrency_manager,
-            clock: &self.shared.clock,
-            txn_status: &self.shared.txn_status,
-            statistics: &mut statistics,
-            limits: &self.shared.limits,
-            memory: &self.shared.memory,
-        };
-        let processed = command.process_write(snapshot, &mut ctx);
-        if processed.as_ref().is_err_and(Error::is_not_in_memory) {
-            return processed.map(|processed| (processed, term));
-        }
-        crate::statistics::record(C::KIND, &statistics, tracker);
-        for stage in ["snapshot", "process"] {
-            metrics::STAGES.add([C::KIND, stage], 1);
-        }
-        let before_write = self.shared.clock.now();
-        crate::statistics::record_stages(tracker, before_snapshot, before_process, before_write);
-        let processed = processed?;
-        if let Some(start_ts) = begins
-            && !processed.modifies.is_empty()
-        {
-            let span = KeySpan::of_keys(processed.modifies.iter().map(Modify::key));
-            self.shared
-                .concurrency_manager
-                .safe_point()
-                .check_within(span, start_ts)?;
-        }
-        Ok((processed, term))
-    }
-
-    pub(super) async fn execute_blind(
-        self,
-        mut env: Box<CommandEnv>,
-        (mut modifies, stamp): (Vec<Modify>, Stamp),
-        latches: LatchSet,
-        place: Place,
-    ) -> Result<()> {
-        let latch_requested_at = self.shared.clock.now();
-        let mut guard = self.latch(latches, &env.deadline).await?;
-        let waited = self.shared.clock.now() - latch_requested_at;
-        self.latched(env.kind, waited, &env.tracker);
-        let term = match stamp {
-            Stamp::None => None,
-            Stamp::Causal => self.synced_term(&env.ctx, &env.deadline).await?,
-        };
-        self.stamp(stamp, &mut modifies, &mut guard).await?;
-
-        let deleted_ranges = modifies.iter().filter_map(|modify| match modify {
-            Modify::DeleteRange(Cf::Lock, start, end) if env.kind == DELETE_RANGE => {
-                Some(KeyRange::new(start.as_encoded(), end.as_encoded()))
-            }
-            _ => None,
-        });
-        let deleted_range = deleted_ranges.reduce(hull);
-        let _registration = deleted_range.map(|range| self.shared.range_deletions.register(range));
-
-        let data = WriteData {
+    running
+        .write_blind(WriteData {
             modifies,
             term,
-            deadline: env.deadline.at(),
             ..WriteData::default()
+        })
+        .await
+}
+
+/// A command from its admission to its end. It is boxed, because its task is moved as a whole.
+pub(super) struct RunningCommand<E, L> {
+    /// Held from `latch` to `release`. Declared first, so that a failed command frees them first.
+    latches: Option<LatchGuard>,
+    /// When the latches were acquired; valid while they are held.
+    latched_at: Instant,
+    /// The wait for latches, inline and in the pool together.
+    latch_wait: Duration,
+
+    /// The label in metrics and logs.
+    kind: &'static str,
+    /// The request context, until the write takes it.
+    ctx: Context,
+    deadline: Deadline,
+    admitted_at: Instant,
+    /// The range deletions that had finished when the command was admitted.
+    generation: Generation,
+    tracker: TrackerHandle,
+    place: Place,
+    scheduler: Scheduler<E, L>,
+}
+
+/// What `process` leaves for `write` and `release`.
+struct Processed<T> {
+    /// The modifications and the term of their snapshot, until `write` takes them.
+    data: WriteData,
+    stamp: Stamp,
+    effect: Effect,
+    /// `None` once it has been sent early.
+    output: Option<T>,
+    /// Whether the output may be sent once the write is committed, before it is applied.
+    may_respond_at_commit: bool,
+
+    /// The locks that the write sets on keys with waiters.
+    awaited: Vec<(Key, LockValue)>,
+    /// The locks that the write removes.
+    released: Vec<ReleasedLock>,
+    /// The start and commit timestamps of the transactions that are committed after the write.
+    committed: Vec<(TimeStamp, TimeStamp)>,
+}
+
+impl<E: Engine, L: LockManager> RunningCommand<E, L> {
+    pub(super) fn new(
+        scheduler: &Scheduler<E, L>,
+        kind: &'static str,
+        ctx: Context,
+        deadline: Deadline,
+        tracker: TrackerHandle,
+        place: Place,
+    ) -> Box<Self> {
+        let now = scheduler.shared.clock.now();
+
+        Box::new(Self {
+            latches: None,
+            latched_at: now,
+            latch_wait: Duration::ZERO,
+            kind,
+            ctx,
+            deadline,
+            admitted_at: now,
+            generation: scheduler.shared.range_deletions.generation(),
+            tracker,
+            place,
+            scheduler: scheduler.clone(),
+        })
+    }
+
+    /// Rejects a timestamp above the `max_ts` limit. This precedes the latches, because it may wait
+    /// for PD to refresh the limit.
+    async fn check_claim(&self, claim: Claim) -> Result<()> {
+        let concurrency_manager = &self.scheduler.shared.concurrency_manager;
+
+        concurrency_manager.renew_limit_for(claim.ts).await;
+        Ok(concurrency_manager.check_ts(claim.ts, self.kind)?)
+    }
+
+    /// Takes steps 1 to 3 on the caller's thread, if the command has started there. With `None`,
+    /// the command is in the pool and holds no latches.
+    async fn try_inline<C: WriteCommand>(
+        &mut self,
+        command: &C,
+    ) -> Result<Option<Processed<C::Output>>> {
+        if self.place.is_pool() {
+            return Ok(None);
+        }
+
+        self.wait_for_latches(self.latch_set(command)).await?;
+        if let Some(processed) = self.process_from_memory(command) {
+            self.record_latch_wait();
+            return processed.map(Some);
+        }
+
+        // The command restarts as if it had not been tried, so that the commands which the pool
+        // prefers also get the latches first.
+        self.latches = None;
+        self.place.enter_pool().await;
+        Ok(None)
+    }
+
+    /// Processes a copy of the command. Returns `None` if that needs waiting or disk I/O.
+    fn process_from_memory<C: WriteCommand>(
+        &mut self,
+        command: &C,
+    ) -> Option<Result<Processed<C::Output>>> {
+        let processed = match self.scheduler.memory_snapshot(&self.ctx)? {
+            Ok(snapshot) if command.needs_synced_max_ts() && !snapshot.max_ts_synced() => {
+                return None;
+            }
+            Ok(snapshot) => self.process(command.clone(), snapshot),
+            Err(error) => Err(error),
         };
-        let ctx = std::mem::take(&mut env.ctx);
-        let how = (&env.deadline, &env.tracker);
-        place.begin_to_write();
-        self.write(env.kind, ctx, data, how, (&mut guard, None::<fn()>))
-            .await?;
-        drop(guard);
-        self.observe(env.kind, env.started);
+
+        let needs_io = processed.as_ref().is_err_and(Error::is_not_in_memory);
+        (!needs_io).then_some(processed)
+    }
+
+    fn latch_set(&self, command: &impl WriteCommand) -> LatchSet {
+        self.scheduler.shared.latches.set_for(command.keys())
+    }
+
+    /// Step 1: waits for the latches.
+    async fn latch(&mut self, latch_set: LatchSet) -> Result<()> {
+        self.wait_for_latches(latch_set).await?;
+        self.record_latch_wait();
         Ok(())
     }
 
-    /// Waits for latches until the deadline: their holder may be waiting for the disk.
-    pub(super) async fn latch(&self, set: LatchSet, deadline: &Deadline) -> Result<LatchGuard> {
-        // An expired command must not block others on its keys.
-        deadline.check(&self.shared.clock)?;
-        let latches = &self.shared.latches;
-        let acquired = pin!(LatchGuard::acquire(latches, set, self.next_id()));
-        let timer = &self.shared.waits.timer;
-        let guard = deadline.wait_for(timer, acquired).await??;
-        deadline.check(&self.shared.clock)?;
-        Ok(guard)
+    async fn wait_for_latches(&mut self, latch_set: LatchSet) -> Result<()> {
+        // Only the order within one set prevents deadlocks.
+        assert!(self.latches.is_none(), "a command holds one set of latches");
+
+        let latched = self.scheduler.latch(latch_set, &self.deadline).await?;
+        self.latches = Some(latched.guard);
+        self.latched_at = latched.at;
+        self.latch_wait += latched.waited;
+        Ok(())
     }
 
-    /// Records the latch wait of a command, which excludes the wait for a pool thread.
-    pub(super) fn latched(&self, kind: &'static str, waited: Duration, tracker: &TrackerHandle) {
-        metrics::LATCH_WAITS.observe(kind, waited.as_secs_f64());
-        crate::statistics::record_latch_wait(tracker, waited);
+    /// Records the wait for latches. A command does so once, even if it restarts in the pool.
+    fn record_latch_wait(&self) {
+        crate::statistics::record_latch_wait(self.kind, &self.tracker, self.latch_wait);
     }
 
-    /// Adds the version to the keys of the puts. The latches are held: see `raw::causal_ts`.
-    async fn stamp(
-        &self,
-        stamp: Stamp,
-        modifies: &mut [Modify],
-        guard: &mut LatchGuard,
+    /// Step 2: takes the leader's snapshot.
+    async fn snapshot(&self, command: &impl WriteCommand) -> Result<E::Snap> {
+        assert!(self.latches.is_some(), "the snapshot follows the latches");
+        assert!(self.place.is_pool(), "only the pool may read files");
+        self.check_time_left()?;
+
+        let scheduler = &self.scheduler;
+        let view = SnapshotContext {
+            flashback: command.flashback(),
+            ..SnapshotContext::new(self.ctx.clone())
+        };
+        let mut snapshot = scheduler.snapshot(view, &self.deadline).await?;
+
+        // Only a new leader waits here, so the wait is boxed to keep the task small.
+        if command.needs_synced_max_ts() && !snapshot.max_ts_synced() {
+            snapshot = Box::pin(scheduler.synced_snapshot(&self.ctx, &self.deadline)).await?;
+        }
+
+        self.deadline.check(&scheduler.shared.clock)?;
+        Ok(snapshot)
+    }
+
+    /// Rejects a command that has waited and would finish too late. Otherwise, under overload,
+    /// every command would start at the last moment and miss its deadline.
+    fn check_time_left(&self) -> Result<()> {
+        let shared = &self.scheduler.shared;
+
+        // Allow 25% more than the mean, which many commands exceed.
+        let service_time = shared.service.mean() * 5 / 4;
+        let has_waited = self.latched_at - self.admitted_at > service_time;
+
+        if has_waited && self.deadline.passes_within(service_time, &shared.clock) {
+            return Err(Error::DeadlineExceeded);
+        }
+        Ok(())
+    }
+
+    /// Step 3: computes the modifications and the output.
+    fn process<C: WriteCommand>(
+        &mut self,
+        command: C,
+        snapshot: E::Snap,
+    ) -> Result<Processed<C::Output>> {
+        let scheduler = &self.scheduler;
+        let latches = held(&mut self.latches);
+
+        // Processing consumes the command and the snapshot.
+        let term = snapshot.term();
+        let stamp = command.stamp();
+        let flashback = command.flashback();
+        let begins_txn = command.begins();
+
+        let result = scheduler.process(self.kind, &self.tracker, self.latched_at, |ctx| {
+            command.process_write(snapshot, ctx)
+        });
+        if !result.as_ref().is_err_and(Error::is_not_in_memory) {
+            metrics::STAGES.add([self.kind, "snapshot"], 1);
+            metrics::STAGES.add([self.kind, "process"], 1);
+        }
+        let result = result?;
+
+        if result.modifies.is_empty() {
+            assert!(result.released.is_empty(), "only a write releases a lock");
+            assert!(
+                result.memory_locks.is_empty(),
+                "a memory lock stands for a write"
+            );
+        } else if let Some(start_ts) = begins_txn {
+            // GC may have removed the records that the command would have conflicted with.
+            let span = KeySpan::of_keys(result.modifies.iter().map(Modify::key));
+            let safe_point = scheduler.shared.concurrency_manager.safe_point();
+            safe_point.check_within(span, start_ts)?;
+        }
+        debug_assert!(
+            changed_locks(&result.modifies).all(|key| latches.covers(key.as_encoded())),
+            "a command changes only the locks of keys that it has latched"
+        );
+
+        let effect = Effect::of(&result.memory_locks, &result.committed);
+        let awaited = scheduler.awaited_locks(&result.modifies);
+        latches.in_flight = InFlight::MemoryLocks(result.memory_locks);
+
+        Ok(Processed {
+            data: WriteData {
+                modifies: result.modifies,
+                term,
+                one_pc: result.one_pc,
+                flashback,
+                ..WriteData::default()
+            },
+            stamp,
+            effect,
+            output: Some(result.output),
+            may_respond_at_commit: result.at_commit,
+            awaited,
+            released: result.released,
+            committed: result.committed,
+        })
+    }
+
+    /// Step 4: writes the modifications, if there are any, and waits until they are applied.
+    async fn write<T>(
+        &mut self,
+        processed: &mut Processed<T>,
+        claim: Claim,
+        early: &mut Early<T>,
     ) -> Result<()> {
+        if processed.data.modifies.is_empty() {
+            return Ok(());
+        }
+
+        let unconfirmed_ts = self.confirm_before_write(claim, processed.effect).await;
+        self.stamp(processed.stamp, &mut processed.data.modifies)
+            .await?;
+
+        // An early response must not overtake PD's confirmation.
+        let responds_early = processed.may_respond_at_commit && unconfirmed_ts.is_none();
+        let respond = responds_early.then_some(|| early.notify(&mut processed.output));
+
+        // No range deletion can register during this block, which submits the write. The wait for
+        // the result lies outside.
+        let write = {
+            let submission = self.submission(std::mem::take(&mut processed.data));
+            let deletions = &self.scheduler.shared.range_deletions;
+            let _admission = deletions.admit(self.generation, &submission.data.modifies)?;
+
+            self.place.begin_to_write();
+            self.scheduler
+                .submit(submission, held(&mut self.latches), &self.tracker, respond)
+        };
+
+        let Some(ts) = unconfirmed_ts else {
+            return write.await;
+        };
+
+        // The wait for PD overlaps the replication. It is boxed, to keep the task small.
+        let concurrency_manager = &self.scheduler.shared.concurrency_manager;
+        let confirmed = concurrency_manager.confirm_ts(ts, TsOrigin::Request);
+        let (written, ()) = Box::pin(join(write, confirmed)).await;
+        written
+    }
+
+    /// Waits for PD if it must reach a timestamp before the write. Returns the timestamp that PD
+    /// must still reach before the response, if there is one.
+    async fn confirm_before_write(&self, claim: Claim, effect: Effect) -> Option<TimeStamp> {
+        let concurrency_manager = &self.scheduler.shared.concurrency_manager;
+
+        match claim.confirmation(effect, concurrency_manager) {
+            Confirmation::Needless => None,
+            Confirmation::BeforeWrite(ts, origin) => {
+                // The wait is boxed, to keep the task small.
+                Box::pin(concurrency_manager.confirm_ts(ts, origin)).await;
+                None
+            }
+            Confirmation::BeforeResponse(ts) => Some(ts),
+        }
+    }
+
+    /// Adds a version to the keys of the puts, if `stamp` requires one.
+    async fn stamp(&mut self, stamp: Stamp, modifies: &mut [Modify]) -> Result<()> {
         if stamp == Stamp::None {
             return Ok(());
         }
-        let no_source = || Error::MaxTimestampNotSynced {
-            reason: "this store has no causal timestamp source".to_owned(),
+
+        // Under the latches, the versions of a key grow in the order in which they are applied: see
+        // `raw::causal_ts`.
+        let latches = held(&mut self.latches);
+        let Some(causal_ts) = self.scheduler.shared.causal_ts.get() else {
+            let reason = "this store has no causal timestamp source".to_owned();
+            return Err(Error::MaxTimestampNotSynced { reason });
         };
-        let causal_ts = self.shared.causal_ts.get().ok_or_else(no_source)?;
-        let ts = causal_ts.next_pending().await?;
+        let version = causal_ts.next_pending().await?;
+
         for modify in modifies {
             if let Modify::Put(_, key, _) = modify {
                 let unstamped = std::mem::replace(key, Key::from_encoded(Vec::new()));
-                *key = unstamped.append_ts(ts.get());
+                *key = unstamped.append_ts(version.get());
             }
         }
 
-        guard.in_flight = InFlight::RawVersion(ts);
+        latches.in_flight = InFlight::RawVersion(version);
         Ok(())
     }
 
-    /// Writes under the latches of `guard`, and calls `committed` as soon as the write is
-    /// committed. The write is submitted immediately, so that the future does not store its data.
-    pub(super) fn write<'a, F: FnOnce() + 'a>(
-        &'a self,
-        kind: &'static str,
-        ctx: Context,
-        data: WriteData,
-        (deadline, tracker): (&'a Deadline, &'a TrackerHandle),
-        (guard, committed): (&'a mut LatchGuard, Option<F>),
-    ) -> impl Future<Output = Result<()>> + use<'a, E, L, F> {
-        let before = self.shared.clock.now();
-        let checked = self.check_write(kind, &data, deadline);
-        let engine = &self.shared.engine;
-        let begun = checked.map(|()| {
-            guard.write_begins();
-            write_and_notify(engine, ctx, data, committed)
-        });
-        async move {
-            let written = begun?.await;
-            guard.write_ended(&written);
-            let took = self.shared.clock.now().saturating_duration_since(before);
-            crate::statistics::record_write(tracker, took);
-            written.map_err(Error::from)
+    /// Builds the one write of the command, which takes the request context.
+    fn submission(&mut self, data: WriteData) -> Submission {
+        Submission {
+            kind: self.kind,
+            ctx: std::mem::take(&mut self.ctx),
+            data,
+            deadline: self.deadline,
         }
     }
 
-    fn check_write(&self, kind: &'static str, data: &WriteData, deadline: &Deadline) -> Result<()> {
-        let limit = self.shared.limits.max_write_size();
-        let size = data.size();
-        if size > limit {
-            return Err(Error::WriteTooLarge { size, limit });
+    /// Step 5: publishes what the applied write has changed, and frees the latches.
+    async fn release<T>(&mut self, processed: &mut Processed<T>) {
+        let scheduler = &self.scheduler;
+        let latches = held(&mut self.latches);
+        assert!(!latches.in_doubt(), "a write in doubt keeps its latches");
+
+        // The next command on these keys may be a late duplicate, which must find the commit.
+        for &(start_ts, commit_ts) in &processed.committed {
+            scheduler.shared.txn_status.insert(start_ts, commit_ts);
         }
-        fail::fail_point!("storage_before_write", |_| Err(Error::Closed));
-        deadline.check(&self.shared.clock)?;
-        metrics::STAGES.add([kind, "write"], 1);
+
+        // Readers now find the write in their snapshots.
+        latches.in_flight = InFlight::Nothing;
+
+        // The wait queue of a key changes only under its latch, which a resumed waiter inherits.
+        scheduler.update_holders(std::mem::take(&mut processed.awaited));
+        let woke_waiters = scheduler.wake_waiters(latches, &processed.released);
+        self.latches = None;
+
+        let now = scheduler.shared.clock.now();
+        scheduler.shared.service.record(now, now - self.latched_at);
+        scheduler.record_duration(self.kind, self.admitted_at);
+
+        // Inline, the releasing client would get its response before the woken waiters get theirs,
+        // return first with its next transaction, and starve them. From the pool the responses
+        // arrive in the order in which they were sent.
+        if woke_waiters {
+            self.place.enter_pool().await;
+        }
+    }
+
+    /// Steps 4 and 5 of a blind write.
+    async fn write_blind(&mut self, data: WriteData) -> Result<()> {
+        let deleted_range = match self.kind {
+            DELETE_RANGE => range_of_deleted_locks(&data.modifies),
+            _ => None,
+        };
+        let submission = self.submission(data);
+
+        // A `KvDeleteRange` has no latches. While it is registered, it fails the commands that have
+        // read its range instead: see `range_deletions`.
+        let scheduler = &self.scheduler;
+        let deletions = &scheduler.shared.range_deletions;
+        let _registration = deleted_range.map(|range| deletions.register(range));
+
+        self.place.begin_to_write();
+        let latches = held(&mut self.latches);
+        scheduler
+            .submit(submission, latches, &self.tracker, None::<fn()>)
+            .await?;
+
+        self.latches = None;
+        scheduler.record_duration(self.kind, self.admitted_at);
         Ok(())
     }
+}
 
-    /// Records the duration of a command.
-    pub(super) fn observe(&self, kind: &'static str, started: Instant) {
-        let took = self.shared.clock.now().saturating_duration_since(started);
-        metrics::COMMAND_DURATIONS.observe(kind, took.as_secs_f64());
-    }
+/// Returns the latches of a command that is between `latch` and `release`.
+fn held(latches: &mut Option<LatchGuard>) -> &mut LatchGuard {
+    latches.as_mut().expect("the command holds its latches")
+}
+
+/// Returns the keys whose locks `modifies` set or remove.
+fn changed_locks(modifies: &[Modify]) -> impl Iterator<Item = &Key> {
+    modifies.iter().filter_map(|modify| match modify {
+        Modify::Put(Cf::Lock, key, _) | Modify::Delete(Cf::Lock, key) => Some(key),
+        _ => None,
+    })
+}
+
+/// Returns the smallest range that covers all range deletions in the lock column family.
+fn range_of_deleted_locks(modifies: &[Modify]) -> Option<KeyRange> {
+    let ranges = modifies.iter().filter_map(|modify| match modify {
+        Modify::DeleteRange(Cf::Lock, start, end) => {
+            Some(KeyRange::new(start.as_encoded(), end.as_encoded()))
+        }
+        _ => None,
+    });
+    ranges.reduce(hull)
 }

@@ -47,10 +47,19 @@ struct Progress {
 }
 
 impl Place {
-    /// Starts on the caller's thread, or in the pool.
-    pub(super) fn new(caller: bool) -> Self {
+    /// Starts on the caller's thread.
+    pub(super) fn inline() -> Self {
+        Self::starting_at(CALLER)
+    }
+
+    /// Starts in the pool.
+    pub(super) fn pool() -> Self {
+        Self::starting_at(POOL)
+    }
+
+    fn starting_at(place: u8) -> Self {
         Self(Arc::new(Progress {
-            place: AtomicU8::new(if caller { CALLER } else { POOL }),
+            place: AtomicU8::new(place),
             writes: AtomicBool::new(false),
         }))
     }
@@ -62,9 +71,10 @@ impl Place {
 
     /// Returns the error for a task that was dropped without a result.
     fn dropped_error(&self) -> Error {
-        match self.0.writes.load(Ordering::Acquire) {
-            true => Error::undetermined(),
-            false => Error::Closed,
+        if self.0.writes.load(Ordering::Acquire) {
+            Error::undetermined()
+        } else {
+            Error::Closed
         }
     }
 
@@ -114,7 +124,8 @@ impl<T> Future for Pooled<T> {
 /// Spawns `task` in the pool, where it runs even if the result is dropped.
 pub(super) fn in_pool<T: Send + 'static>(
     pool: &Pool,
-    (options, place): (TaskOptions, Place),
+    options: TaskOptions,
+    place: Place,
     task: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<Pooled<T>> {
     let (sender, receiver) = oneshot::channel();
@@ -164,7 +175,7 @@ where
     /// latches unless it has submitted a write. A submitted write proceeds regardless.
     fn move_to_pool(&self, task: Pin<Box<F>>) -> Result<Pooled<T>> {
         self.place.entered_pool();
-        in_pool(&self.pool, (self.options, self.place.clone()), task)
+        in_pool(&self.pool, self.options, self.place.clone(), task)
     }
 }
 
@@ -250,7 +261,7 @@ mod tests {
         ) {
             let (go, gone) = oneshot::channel();
             let ended = Arc::clone(&self.ended);
-            let place = Place::new(true);
+            let place = Place::inline();
             let here = place.clone();
             let task = async move {
                 gone.await.unwrap();
@@ -325,7 +336,7 @@ mod tests {
     fn a_task_that_panics_is_not_polled_again() {
         let bench = Bench::new();
         let task = async { panic!("on purpose") };
-        let place = Place::new(true);
+        let place = Place::inline();
         let pool = bench.pool.clone();
         let mut inline: InlineTask<_, ()> =
             InlineTask::new(task, pool, TaskOptions::default(), place);

@@ -104,6 +104,9 @@ impl LatchGuard {
 
     /// Marks that the command is submitting a write.
     pub(super) fn write_begins(&mut self) {
+        assert!(self.set.is_complete(), "a write needs all its latches");
+        assert!(!self.in_doubt, "no write may follow one that is in doubt");
+
         self.in_doubt = true;
     }
 

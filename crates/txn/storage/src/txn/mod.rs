@@ -1,5 +1,5 @@
-//! Transaction commands: their logic (`actions`, `commands`) and their execution (`latch`,
-//! `scheduler`).
+//! Transaction commands: their logic (`actions`, `commands`) and their execution (`scheduler`,
+//! `execute`, `latch`).
 //! Must never: know how a write is replicated, or depend on gRPC.
 
 mod acquire;
@@ -19,5 +19,6 @@ mod lock_waits;
 mod max_ts_sync;
 pub(crate) mod range_deletions;
 pub mod scheduler;
+mod stages;
 pub mod status_cache;
 mod wake;

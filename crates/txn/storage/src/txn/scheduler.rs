@@ -40,7 +40,7 @@ use yatp::{MeanTime, Pool, Priority, TaskOptions};
 use super::admission::{Admission, PendingBytes, Weight, gauge};
 use super::command::{Stamp, WriteCommand};
 use super::early_response::Early;
-use super::execute::CommandEnv;
+use super::execute::{RunningCommand, execute, execute_blind};
 use super::inline_task::{InlineTask, Place, Pooled, in_pool};
 use super::large_txns::LargeTxns;
 use super::latch::Latches;
@@ -185,7 +185,11 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
     /// Returns where a command of this weight starts.
     pub(super) fn place_of(&self, weight: Weight) -> Place {
-        Place::new(self.inline && is_small(weight))
+        if self.inline && is_small(weight) {
+            Place::inline()
+        } else {
+            Place::pool()
+        }
     }
 
     /// Applies the size limits, the pending write threshold and the async apply setting.
@@ -269,28 +273,43 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         command: C,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<E, L, C> {
-        let allowed = self.shared.async_apply_prewrite.load(Ordering::Relaxed);
-        let (early, early_response) = Early::new(&command, allowed);
-        let started = command.validate(&self.shared.limits).and_then(|()| {
-            self.check_leader(command.context())?;
-            let weight = Weight {
-                keys: command.keys().len(),
-                bytes: command.write_bytes(),
-            };
-            let place = match command.flashback() {
-                true => Place::new(false),
-                false => self.place_of(weight),
-            };
-            let options = task_options(command.context(), command.task_id());
-            self.check_wait(C::KIND, options, (&place, &deadline))?;
-            let mut env = self.command_env(C::KIND, command.context().clone(), tracker);
-            env.deadline = deadline;
-            let admission = self.admit_held(C::KIND, weight, &deadline)?;
-            let work = self.clone().execute(env, command, early, place.clone());
-            let options = flow_control::order(C::KIND, options);
-            self.start(admission.cover(C::KIND, work), options, place)
-        });
+        let async_apply = self.shared.async_apply_prewrite.load(Ordering::Relaxed);
+        let (early, early_response) = Early::new(&command, async_apply);
+
+        let started = self.start_command(command, deadline, early, tracker);
         early_response.or(started)
+    }
+
+    /// Admits a command and starts its task, which returns the output unless `early` has sent it.
+    fn start_command<C: WriteCommand>(
+        &self,
+        command: C,
+        deadline: Deadline,
+        early: Early<C::Output>,
+        tracker: TrackerHandle,
+    ) -> Result<impl Future<Output = Result<Option<C::Output>>> + Send + 'static + use<E, L, C>>
+    {
+        command.validate(&self.shared.limits)?;
+        self.check_leader(command.context())?;
+
+        let weight = Weight {
+            keys: command.keys().len(),
+            bytes: command.write_bytes(),
+        };
+        let place = if command.flashback() {
+            Place::pool()
+        } else {
+            self.place_of(weight)
+        };
+        let options = task_options(command.context(), command.task_id());
+        self.check_wait(C::KIND, options, &place, &deadline)?;
+
+        let ctx = command.context().clone();
+        let running = RunningCommand::new(self, C::KIND, ctx, deadline, tracker, place.clone());
+        let admission = self.admit_held(C::KIND, weight, &deadline)?;
+
+        let task = admission.cover(C::KIND, execute(command, early, running));
+        self.start(task, flow_control::order(C::KIND, options), place)
     }
 
     /// Runs a blind write under the latches of `keys`, with a version if `stamp` requires one. It
@@ -299,36 +318,32 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         &self,
         kind: &'static str,
         ctx: Context,
-        (modifies, stamp): (Vec<Modify>, Stamp),
+        modifies: Vec<Modify>,
+        stamp: Stamp,
         keys: &[&[u8]],
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L> {
         let options = task_options(&ctx, 0);
+        let deadline = Deadline::of(&ctx, &self.shared.clock);
         let weight = Weight {
             keys: modifies.len(),
             bytes: modifies.iter().map(Modify::size).sum(),
         };
-        let deadline = Deadline::of(&ctx, &self.shared.clock);
-        let admitted = self.check_leader(&ctx);
-        let admission = match admitted.and_then(|()| self.admit_held(kind, weight, &deadline)) {
+
+        let is_leader = self.check_leader(&ctx);
+        let admission = match is_leader.and_then(|()| self.admit_held(kind, weight, &deadline)) {
             Ok(admission) => admission,
             Err(error) => return Either::Left(ready(Err(error))),
         };
-        let latches = self.shared.latches.set_for(keys.iter().copied());
-        let env = self.command_env(kind, ctx, tracker);
-        let this = self.clone();
-        let place = Place::new(true);
-        let here = place.clone();
-        let task = admission.cover(kind, async move {
-            this.execute_blind(env, (modifies, stamp), latches, here)
-                .await
-        });
-        Either::Right(InlineTask::new(
-            task,
-            self.shared.pool.clone(),
-            options,
-            place,
-        ))
+
+        // A blind write reads no file, so it runs inline whatever its size.
+        let place = Place::inline();
+        let latch_set = self.shared.latches.set_for(keys.iter().copied());
+        let running = RunningCommand::new(self, kind, ctx, deadline, tracker, place.clone());
+
+        let task = admission.cover(kind, execute_blind(modifies, stamp, latch_set, running));
+        let pool = self.shared.pool.clone();
+        Either::Right(InlineTask::new(task, pool, options, place))
     }
 
     /// Runs a series of commands as one task, admitted like a command: it counts `SERIES_BYTES`
@@ -353,38 +368,24 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         let started = admitted.and_then(|admission| {
             // Its steps report the outcomes of their own writes; the series can be retried whatever
             // they were.
-            let how = (options, Place::new(false));
-            in_pool(&self.shared.pool, how, admission.cover(kind, work))
+            let task = admission.cover(kind, work);
+            in_pool(&self.shared.pool, options, Place::pool(), task)
         });
         async move { started?.await }
     }
 
-    fn command_env(
-        &self,
-        kind: &'static str,
-        ctx: Context,
-        tracker: TrackerHandle,
-    ) -> Box<CommandEnv> {
-        let started = self.shared.clock.now();
-        Box::new(CommandEnv {
-            kind,
-            deadline: Deadline::of(&ctx, &self.shared.clock),
-            ctx,
-            started,
-            generation: self.shared.range_deletions.generation(),
-            tracker,
-        })
-    }
-
     /// Counts a command as pending, or rejects it.
     fn admit(&self, kind: &'static str, weight: Weight) -> Result<Admission> {
-        let (size, limit) = (weight.memory(), self.shared.memory.capacity());
+        let size = weight.memory();
+        let limit = self.shared.memory.capacity();
         if size > limit {
             // It can never fit, so the error must not be retryable.
             return Err(Error::WriteTooLarge { size, limit });
         }
-        let bytes = weight.bytes;
         metrics::COMMANDS.add([kind], 1);
+
+        // From here on, dropping `admission` takes the command out of the counts again.
+        let bytes = weight.bytes;
         let pending_bytes = self.shared.pending_bytes.counter_for(kind);
         let before = pending_bytes.fetch_add(bytes, Ordering::AcqRel);
         metrics::WRITING_BYTES.add(gauge(bytes));
@@ -395,6 +396,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             memory: None,
             hold: Hold::default(),
         };
+
         // Compare before adding this command, so that one that exceeds the limit by itself can
         // still run.
         let memory = if before >= self.shared.pending_bytes_limit.load(Ordering::Relaxed) {
@@ -404,6 +406,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         } else {
             self.shared.memory.take(size)
         };
+
         match memory {
             Ok(memory) => {
                 admission.memory = Some(memory);
@@ -423,16 +426,19 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         &self,
         kind: &'static str,
         options: TaskOptions,
-        (place, deadline): (&Place, &Deadline),
+        place: &Place,
+        deadline: &Deadline,
     ) -> Result<()> {
         if !place.is_pool() || deadline.at().is_none() || flow_control::ends_transaction(kind) {
             return Ok(());
         }
+
         let wait = self.shared.pool.estimated_wait(&options);
         let usual = self.shared.service.mean();
         if wait.is_zero() || !deadline.passes_within(2 * wait + usual, &self.shared.clock) {
             return Ok(());
         }
+
         metrics::TOO_BUSY_TOTAL.with_label_values(&[kind]).inc();
         Err(Error::FlowControl {
             reason: "the estimated wait is too long for the deadline",
@@ -448,6 +454,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         deadline: &Deadline,
     ) -> Result<Admission> {
         let mut admission = self.admit(kind, weight)?;
+
         let count_rejected = |_: &Error| metrics::TOO_BUSY_TOTAL.with_label_values(&[kind]).inc();
         let hold = self.shared.flow.reserve(kind, weight.bytes, deadline);
         admission.hold = hold.inspect_err(count_rejected)?;
@@ -467,8 +474,9 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     {
         let pool = &self.shared.pool;
         if place.is_pool() {
-            return Ok(Either::Left(in_pool(pool, (options, place), task)?));
+            return Ok(Either::Left(in_pool(pool, options, place, task)?));
         }
+
         let inline_task = InlineTask::new(task, pool.clone(), options, place);
         Ok(Either::Right(inline_task))
     }

@@ -17,7 +17,7 @@ use protobuf::Message as _;
 use runtime::Instant;
 use txn_types::{Key, TimeStamp};
 
-use super::acquire::{Attempt, KeyState};
+use super::acquire::{Attempt, KeyState, WaitPeriod};
 use super::commands::AcquirePessimisticLock;
 use super::latch_guard::{LatchGuard, poisoned_error};
 use super::lock_waits::Parked;
@@ -116,7 +116,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             request: Box::new(request),
             responder: payload.responder,
             deadline: payload.deadline,
-            waiting: Some((since, until)),
+            waiting: Some(WaitPeriod { since, until }),
             departures: 0,
             tracker: payload.tracker,
         };

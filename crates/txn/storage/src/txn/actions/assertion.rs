@@ -46,39 +46,30 @@ pub enum Known {
 
 /// Checks the assertion of `mutation`. If it fails because an inserted key exists, returns
 /// `AlreadyExist` instead.
+///
+/// `rule` and `primary` are for the conflict check, which runs before a failure is reported if it
+/// was skipped earlier.
 pub(super) fn check_mutation<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
-    (mutation, level): (&Mutation, AssertionLevel),
+    mutation: &Mutation,
+    level: AssertionLevel,
     known: &Known,
-    conflicts: (ConflictRule, &[u8]),
+    rule: ConflictRule,
+    primary: &[u8],
 ) -> Result<()> {
     let key = &mutation.key;
-    let checked = check_assertion(reader, key, (mutation.assertion, level), known, conflicts);
-    if matches!(checked, Err(Error::AssertionFailed { .. })) && mutation.op.should_not_exist() {
-        let newest = reader.seek_write(key, TimeStamp::max())?;
-        check_not_exists(reader, key, reader.start_ts(), &newest)?;
-    }
-    checked
-}
-
-/// Checks the assertion of one mutation. `conflicts` holds the rule and the primary key for the
-/// conflict check, which runs before a failure is reported if it was skipped earlier.
-pub fn check_assertion<S: Snapshot>(
-    reader: &mut SnapshotReader<S>,
-    key: &Key,
-    (assertion, level): (Assertion, AssertionLevel),
-    known: &Known,
-    conflicts: (ConflictRule, &[u8]),
-) -> Result<()> {
+    let assertion = mutation.assertion;
     let start_ts = reader.start_ts();
     if assertion == Assertion::None || level == AssertionLevel::Off {
         return Ok(());
     }
+
     let latest = match known {
         Known::Nothing if level == AssertionLevel::Fast => return Ok(()),
         Known::Nothing => reader.get_write(key, TimeStamp::max())?,
         Known::Newest(newest) => latest_data(reader, key, newest)?,
     };
+
     // A fenced version may be a leftover of a collected history: it counts as none.
     let latest = latest.filter(|(_, write)| write.gc_fence.is_none_or(|fence| fence.is_zero()));
     let exists = latest
@@ -87,14 +78,20 @@ pub fn check_assertion<S: Snapshot>(
     if exists == (assertion == Assertion::Exist) {
         return Ok(());
     }
+
+    // The assertion has failed. A conflict or an existing key explains that, and takes precedence.
     if matches!(known, Known::Nothing) {
-        let (rule, primary) = conflicts;
         check_newer_version(reader, key, primary, rule)?;
     }
-    let (existing_commit_ts, existing_start_ts) = latest
-        .map_or((TimeStamp::zero(), TimeStamp::zero()), |(ts, write)| {
-            (ts, write.start_ts)
-        });
+    if mutation.op.should_not_exist() {
+        let newest = reader.seek_write(key, TimeStamp::max())?;
+        check_not_exists(reader, key, start_ts, &newest)?;
+    }
+
+    let (existing_start_ts, existing_commit_ts) = match latest {
+        Some((commit_ts, write)) => (write.start_ts, commit_ts),
+        None => (TimeStamp::zero(), TimeStamp::zero()),
+    };
     Err(Error::AssertionFailed {
         start_ts,
         key: raw_key(key)?,

@@ -120,8 +120,16 @@ pub fn check_without_lock<S: Snapshot>(
     query: &StatusQuery,
     concurrency_manager: &ConcurrencyManager,
 ) -> Result<TxnStatus> {
-    let how = (query.missing_lock, query.resolving_pessimistic_lock);
-    rollback_missing_lock(txn, reader, key, found, how, concurrency_manager).map(Into::into)
+    rollback_missing_lock(
+        txn,
+        reader,
+        key,
+        found,
+        query.missing_lock,
+        query.resolving_pessimistic_lock,
+        concurrency_manager,
+    )
+    .map(Into::into)
 }
 
 /// Handles a lock of the transaction that names another key as its primary.

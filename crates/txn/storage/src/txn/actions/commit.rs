@@ -4,21 +4,10 @@
 
 use kv::Snapshot;
 use kvproto_core::kvrpcpb::CommitRole;
-use mvcc::{Error, MvccTxn, Result, SnapshotReader, TxnCommitRecord};
+use mvcc::{Error, MvccTxn, Result, SnapshotReader};
 use txn_types::{Key, Lock, LockType, LockValue, TimeStamp, Write, WriteType};
 
 use super::{current_lock, debug_info, raw_key};
-
-/// The result of committing one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitOutcome {
-    /// The lock is turned into a commit record.
-    Committed,
-    /// A leftover pessimistic lock was dropped; it protects nothing any more.
-    PessimisticLockDropped,
-    /// An earlier request committed it.
-    AlreadyCommitted,
-}
 
 /// Commits `key` of the transaction of `txn` at `commit_ts`.
 pub fn commit_key<S: Snapshot>(
@@ -27,25 +16,34 @@ pub fn commit_key<S: Snapshot>(
     key: &Key,
     commit_ts: TimeStamp,
     role: CommitRole,
-) -> Result<CommitOutcome> {
+) -> Result<()> {
+    // Each command has rejected a request with other timestamps.
     let start_ts = txn.start_ts;
+    assert!(
+        commit_ts > start_ts,
+        "a transaction commits after its start"
+    );
+    assert_eq!(reader.start_ts(), start_ts);
+
     match current_lock(txn, reader, key)? {
         Some(LockValue::Exclusive(lock)) if lock.ts == start_ts => {
             check_min_commit_ts(reader, &lock, key, commit_ts)?;
-            let outcome = put_commit_record(txn, key, &lock, commit_ts);
+
+            put_commit_record(txn, key, &lock, commit_ts);
             txn.unlock(key.clone(), start_ts, Some(commit_ts));
-            Ok(outcome)
+            Ok(())
         }
-        Some(LockValue::Shared(mut locks)) if locks.contains(start_ts) => {
+        Some(LockValue::Shared(mut locks)) => {
             let Some(lock) = locks.remove(start_ts) else {
-                return already_committed(reader, key, start_ts, commit_ts, role);
+                return check_already_committed(reader, key, commit_ts, role);
             };
             check_min_commit_ts(reader, &lock, key, commit_ts)?;
-            let outcome = put_commit_record(txn, key, &lock, commit_ts);
+
+            put_commit_record(txn, key, &lock, commit_ts);
             txn.put_shared_locks(key.clone(), &locks, Some((start_ts, Some(commit_ts))));
-            Ok(outcome)
+            Ok(())
         }
-        _ => already_committed(reader, key, start_ts, commit_ts, role),
+        _ => check_already_committed(reader, key, commit_ts, role),
     }
 }
 
@@ -59,7 +57,7 @@ pub(in crate::txn) fn resolve_committed_key<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
     commit_ts: TimeStamp,
-) -> Result<CommitOutcome> {
+) -> Result<()> {
     let start_ts = txn.start_ts;
 
     if has_commit_record(reader, key)?
@@ -67,7 +65,7 @@ pub(in crate::txn) fn resolve_committed_key<S: Snapshot>(
         && lock.ts == start_ts
     {
         txn.unlock(key.clone(), start_ts, Some(commit_ts));
-        return Ok(CommitOutcome::AlreadyCommitted);
+        return Ok(());
     }
 
     commit_key(txn, reader, key, commit_ts, CommitRole::Unknown)
@@ -98,28 +96,33 @@ pub(in crate::txn) fn reject_if_commit_point<S: Snapshot>(
     check_min_commit_ts(reader, &lock, key, commit_ts)
 }
 
-fn put_commit_record(
-    txn: &mut MvccTxn,
-    key: &Key,
-    lock: &Lock,
-    commit_ts: TimeStamp,
-) -> CommitOutcome {
+/// Writes the commit record for `lock`.
+fn put_commit_record(txn: &mut MvccTxn, key: &Key, lock: &Lock, commit_ts: TimeStamp) {
+    assert!(
+        commit_ts >= lock.min_commit_ts,
+        "readers below `min_commit_ts` have passed the lock"
+    );
+
+    // A leftover pessimistic lock protects nothing any more, and leaves no record.
     let Some(write_type) = WriteType::from_lock_type(lock.lock_type) else {
-        debug_assert_eq!(lock.lock_type, LockType::Pessimistic);
-        return CommitOutcome::PessimisticLockDropped;
+        assert_eq!(lock.lock_type, LockType::Pessimistic);
+        return;
     };
+
     let mut write = Write::new(write_type, lock.ts, lock.short_value.clone());
     write.last_change = lock.last_change;
     write.txn_source = lock.txn_source;
+
     if lock.rollback_ts.contains(&commit_ts) {
         // Another transaction that started exactly here was rolled back under this lock. Nothing
         // newer can have been written to this key since, hence no fence.
         write = write.with_overlapped_rollback(None);
     }
+
     txn.put_write(key.clone(), commit_ts, write.to_bytes());
-    CommitOutcome::Committed
 }
 
+/// Fails with `CommitTsExpired` if `commit_ts` is below the `min_commit_ts` of `lock`.
 fn check_min_commit_ts<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     lock: &Lock,
@@ -129,9 +132,10 @@ fn check_min_commit_ts<S: Snapshot>(
     if commit_ts >= lock.min_commit_ts {
         return Ok(());
     }
-    let raw = raw_key(key)?;
+
     // On the primary this is expected: a reader pushed it. On another key something went wrong
     // before.
+    let raw = raw_key(key)?;
     let mvcc_info = if raw == lock.primary {
         None
     } else {
@@ -146,23 +150,25 @@ fn check_min_commit_ts<S: Snapshot>(
     })
 }
 
-fn already_committed<S: Snapshot>(
+/// Checks a key on which the transaction has no lock: an earlier request must have committed it.
+fn check_already_committed<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
-    start_ts: TimeStamp,
     commit_ts: TimeStamp,
     role: CommitRole,
-) -> Result<CommitOutcome> {
+) -> Result<()> {
     if has_commit_record(reader, key)? {
-        return Ok(CommitOutcome::AlreadyCommitted);
+        return Ok(());
     }
 
+    // A primary may have been rolled back. A secondary is committed only after its primary, so
+    // there the loss of the lock is a bug, and the error shows the key's records.
     let mvcc_info = match role {
         CommitRole::Secondary => Some(debug_info(reader, key)?),
         CommitRole::Unknown | CommitRole::Primary => None,
     };
     Err(Error::TxnLockNotFound {
-        start_ts,
+        start_ts: reader.start_ts(),
         commit_ts,
         key: raw_key(key)?,
         mvcc_info,
@@ -170,8 +176,6 @@ fn already_committed<S: Snapshot>(
 }
 
 fn has_commit_record<S: Snapshot>(reader: &mut SnapshotReader<S>, key: &Key) -> Result<bool> {
-    Ok(matches!(
-        reader.get_txn_commit_record(key)?,
-        TxnCommitRecord::SingleRecord { write, .. } if write.write_type != WriteType::Rollback
-    ))
+    let record = reader.get_txn_commit_record(key)?;
+    Ok(record.committed_at().is_some())
 }

@@ -27,12 +27,23 @@ pub enum CommitKind {
     OnePhase,
 }
 
+/// What the lock of a prewrite finds on its key.
+#[derive(Debug)]
+pub(super) enum LockSlot {
+    /// No lock.
+    Empty,
+    /// An exclusive lock of the same transaction, which it replaces.
+    Own,
+    /// Shared locks, among which it replaces that of the same transaction.
+    Shared(SharedLocks),
+}
+
 /// A lock that is not written yet because its transaction may commit in one phase.
 #[derive(Debug)]
 struct Deferred {
     key: Key,
     lock: Lock,
-    /// It takes the place of a pessimistic lock.
+    /// Whether the key has a pessimistic lock, which the commit must remove.
     was_held: bool,
 }
 
@@ -45,8 +56,11 @@ pub struct CommitMode<'a> {
     secondaries: Vec<Vec<u8>>,
     /// The latest commit that the client allows; zero for any.
     max_commit_ts: TimeStamp,
+    /// The largest `min_commit_ts` of the keys so far; zero for 2PC.
     final_min_commit_ts: TimeStamp,
+    /// The memory locks of the keys so far; none for 2PC.
     guards: Vec<LockGuard>,
+    /// Only 1PC defers its locks.
     deferred: Vec<Deferred>,
     /// The lock of the primary of an async commit.
     primary: Option<(Key, Lock)>,
@@ -80,11 +94,11 @@ impl<'a> CommitMode<'a> {
 
     /// Returns a 2PC mode for mutations that are checked but not written.
     pub(super) fn unpublished(&self) -> Self {
-        let latest = TimeStamp::zero();
+        let max_commit_ts = TimeStamp::zero();
         Self::new(
             CommitKind::TwoPhase,
             self.concurrency_manager,
-            latest,
+            max_commit_ts,
             Vec::new(),
         )
     }
@@ -100,8 +114,9 @@ impl<'a> CommitMode<'a> {
         if self.kind == CommitKind::TwoPhase {
             return TimeStamp::zero();
         }
+
         let is_async = self.kind == CommitKind::Async;
-        let latest = self.max_commit_ts;
+        let max_commit_ts = self.max_commit_ts;
         let tso_view = self.concurrency_manager.tso_view();
 
         let guard = self.concurrency_manager.publish(key, |max_ts| {
@@ -112,51 +127,62 @@ impl<'a> CommitMode<'a> {
                 (max_ts.next(), TsOrigin::MaxTs)
             };
 
-            if ts.is_max() || (!latest.is_zero() && ts > latest) {
+            if ts.is_max() || (!max_commit_ts.is_zero() && ts > max_commit_ts) {
                 return None;
             }
             if tso_view.is_some_and(|view| !view.allows_commit_after(ts.prev(), origin)) {
                 return None;
             }
 
+            assert!(ts > max_ts, "a commit lies above every read so far");
+            assert!(ts > lock.ts, "a transaction commits after its start");
+
             lock.min_commit_ts = ts;
             lock.use_async_commit = is_async;
             Some(MemoryLock::of(lock, !is_async))
         });
-        match guard {
-            Some(guard) => {
-                self.guards.push(guard);
-                if is_async && key.is_encoded_from(&lock.primary) {
-                    lock.secondaries = std::mem::take(&mut self.secondaries);
-                }
-                lock.min_commit_ts
-            }
-            None => TimeStamp::zero(),
+        let Some(guard) = guard else {
+            return TimeStamp::zero();
+        };
+        self.guards.push(guard);
+
+        // A lock resolver finds the other keys of an async commit through its primary.
+        if is_async && key.is_encoded_from(&lock.primary) {
+            lock.secondaries = std::mem::take(&mut self.secondaries);
         }
+        lock.min_commit_ts
     }
 
     /// Writes `lock`, or defers it for 1PC.
-    pub(super) fn lock(
-        &mut self,
-        txn: &mut MvccTxn,
-        key: Key,
-        lock: Lock,
-        was_held: bool,
-        container: Option<SharedLocks>,
-    ) {
-        if self.kind == CommitKind::OnePhase {
-            assert!(container.is_none(), "shared locks commit in two phases");
-            self.deferred.push(Deferred {
+    pub(super) fn lock(&mut self, txn: &mut MvccTxn, key: Key, lock: Lock, slot: LockSlot) {
+        match slot {
+            LockSlot::Shared(mut locks) => {
+                assert_eq!(
+                    self.kind,
+                    CommitKind::TwoPhase,
+                    "shared locks commit in two phases"
+                );
+
+                let rejected = locks.insert(lock).err();
+                assert!(
+                    rejected.is_none(),
+                    "a shared lock changes no data: {rejected:?}"
+                );
+                txn.put_shared_locks(key, &locks, None);
+            }
+            _ if self.kind == CommitKind::OnePhase => self.deferred.push(Deferred {
                 key,
                 lock,
-                was_held,
-            });
-            return;
+                was_held: matches!(slot, LockSlot::Own),
+            }),
+            _ => {
+                // A later key may raise the `min_commit_ts` of the primary.
+                if lock.use_async_commit && key.is_encoded_from(&lock.primary) {
+                    self.primary = Some((key.clone(), lock.clone()));
+                }
+                txn.put_lock(key, &lock);
+            }
         }
-        if lock.use_async_commit && container.is_none() && key.is_encoded_from(&lock.primary) {
-            self.primary = Some((key.clone(), lock.clone()));
-        }
-        put(txn, key, lock, container);
     }
 
     /// Whether a key that allows `min_commit_ts` makes the request fall back.
@@ -173,14 +199,16 @@ impl<'a> CommitMode<'a> {
         }
     }
 
+    /// Switches to 2PC, whose stored locks alone block readers.
     fn fall_back(&mut self, txn: &mut MvccTxn) {
         self.kind = CommitKind::TwoPhase;
         self.final_min_commit_ts = TimeStamp::zero();
         self.secondaries = Vec::new();
         self.guards.clear();
         self.primary = None;
-        for kept in self.deferred.drain(..) {
-            txn.put_lock(kept.key, &kept.lock);
+
+        for deferred in self.deferred.drain(..) {
+            txn.put_lock(deferred.key, &deferred.lock);
         }
     }
 
@@ -189,15 +217,21 @@ impl<'a> CommitMode<'a> {
     /// changes are applied.
     pub fn finish(mut self, txn: &mut MvccTxn) -> (TimeStamp, Vec<LockGuard>) {
         let ts = self.final_min_commit_ts;
+
         match self.kind {
-            CommitKind::TwoPhase => {}
+            CommitKind::TwoPhase => {
+                assert!(ts.is_zero(), "the client chooses the timestamp of a 2PC");
+                assert!(self.guards.is_empty(), "2PC has no memory locks");
+            }
             CommitKind::Async => self.raise_primary(txn),
             CommitKind::OnePhase => {
-                for kept in self.deferred.drain(..) {
-                    commit(txn, kept, ts);
+                for deferred in self.deferred.drain(..) {
+                    commit(txn, deferred, ts);
                 }
             }
         }
+
+        assert!(self.deferred.is_empty(), "only 1PC defers locks");
         (ts, self.guards)
     }
 
@@ -211,6 +245,7 @@ impl<'a> CommitMode<'a> {
         if lock.min_commit_ts >= ts {
             return;
         }
+
         lock.min_commit_ts = ts;
         for guard in self.guards.iter().filter(|guard| *guard.key() == key) {
             guard.raise_min_commit_ts(ts);
@@ -219,32 +254,25 @@ impl<'a> CommitMode<'a> {
     }
 }
 
-fn put(txn: &mut MvccTxn, key: Key, lock: Lock, container: Option<SharedLocks>) {
-    let Some(mut locks) = container else {
-        txn.put_lock(key, &lock);
-        return;
-    };
-    let rejected = locks.insert(lock).err();
-    assert!(
-        rejected.is_none(),
-        "a shared lock changes no data: {rejected:?}"
-    );
-    txn.put_shared_locks(key, &locks, None);
-}
-
 /// Writes the record of a key at once, in place of its lock.
-fn commit(txn: &mut MvccTxn, kept: Deferred, commit_ts: TimeStamp) {
+fn commit(txn: &mut MvccTxn, deferred: Deferred, commit_ts: TimeStamp) {
     let Deferred {
         key,
         lock,
         was_held,
-    } = kept;
+    } = deferred;
+    assert!(
+        commit_ts >= lock.min_commit_ts,
+        "1PC commits above the reads of all its keys"
+    );
+
     let write_type = WriteType::from_lock_type(lock.lock_type);
     let write_type = write_type.expect("a prewrite leaves no pessimistic lock");
     let mut write = Write::new(write_type, lock.ts, lock.short_value);
     write.last_change = lock.last_change;
     write.txn_source = lock.txn_source;
     txn.put_write(key.clone(), commit_ts, write.to_bytes());
+
     if was_held {
         txn.unlock(key, lock.ts, Some(commit_ts));
     }

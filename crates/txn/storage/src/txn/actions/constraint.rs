@@ -36,6 +36,7 @@ pub fn check_newer_version<S: Snapshot>(
 ) -> Result<NewestWrite> {
     let start_ts = reader.start_ts();
     let mut seek_ts = TimeStamp::max();
+
     while let Some((commit_ts, write)) = reader.seek_write(key, seek_ts)? {
         let is_rollback = write.write_type == WriteType::Rollback;
         let reason = match rule {
@@ -60,6 +61,7 @@ pub fn check_newer_version<S: Snapshot>(
             }
             _ => return Ok(Some((commit_ts, write))),
         };
+
         return Err(Error::WriteConflict {
             start_ts,
             conflict_start_ts: write.start_ts,
@@ -82,6 +84,7 @@ pub fn check_not_exists<S: Snapshot>(
     let Some((commit_ts, write)) = newest else {
         return Ok(());
     };
+
     let exists = match write.write_type {
         WriteType::Put => write.is_valid_at(start_ts),
         WriteType::Delete => false,
@@ -94,6 +97,7 @@ pub fn check_not_exists<S: Snapshot>(
                     .is_some_and(|(_, below)| below.write_type == WriteType::Put)
         }
     };
+
     if exists {
         Err(Error::AlreadyExist { key: raw_key(key)? })
     } else {

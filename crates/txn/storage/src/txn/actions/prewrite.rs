@@ -22,8 +22,8 @@ use txn_types::{
 };
 
 use super::assertion::{AssertionLevel, Known, check_mutation};
-use super::commit_mode::{CommitKind, CommitMode};
-use super::constraint::{ConflictRule, check_newer_version, check_not_exists};
+use super::commit_mode::{CommitKind, CommitMode, LockSlot};
+use super::constraint::{ConflictRule, NewestWrite, check_newer_version, check_not_exists};
 use super::{key_is_locked, raw_key};
 
 /// The check that a pessimistic transaction requests for a key at prewrite.
@@ -66,6 +66,12 @@ pub struct PrewriteProps<'a> {
     pub generation: u64,
 }
 
+impl PrewriteProps<'_> {
+    fn is_pessimistic(&self) -> bool {
+        !self.for_update_ts.is_zero()
+    }
+}
+
 /// One key of a prewrite.
 #[derive(Clone, Debug)]
 pub struct KeyPrewrite {
@@ -78,9 +84,11 @@ pub struct KeyPrewrite {
 }
 
 /// The transaction's existing lock on the key.
-enum Status {
-    /// No lock. Holds the newest write record if it was read to amend a lost pessimistic lock.
-    NotLocked(Option<Known>),
+enum LockStatus {
+    /// No lock, and none is required.
+    NotLocked,
+    /// Its pessimistic lock was lost, but this newest write record shows that it was not needed.
+    Amended(NewestWrite),
     /// Its pessimistic lock.
     Pessimistic(Lock),
     /// An earlier copy of the request, or a later flush, has locked it.
@@ -98,59 +106,97 @@ pub fn prewrite_key<S: Snapshot>(
     request: KeyPrewrite,
     mode: &mut CommitMode<'_>,
 ) -> Result<TimeStamp> {
-    let key = &request.mutation.key;
-    let is_shared = request.mutation.op == MutationOp::SharedLock;
-    if request.mutation.op == MutationOp::CheckNotExists && !props.for_update_ts.is_zero() {
+    assert_eq!(txn.start_ts, props.start_ts);
+    assert_eq!(reader.start_ts(), props.start_ts);
+
+    let mutation = &request.mutation;
+    let key = &mutation.key;
+    if mutation.op == MutationOp::CheckNotExists && props.is_pessimistic() {
         return invalid("CheckNotExists in a pessimistic transaction");
     }
-    let (status, container) = match reader.load_lock(key)? {
+
+    // 1. The lock.
+    let mut shared_locks = None;
+    let status = match reader.load_lock(key)? {
         Some(LockValue::Shared(locks)) => {
-            let status = check_shared(&locks, key, props, &request)?;
-            (status, Some(locks))
+            check_shared(shared_locks.insert(locks), key, props, &request)?
         }
         // Not `locked`, which zeroes the TTL: the holder of the exclusive lock may be alive and
         // keep it.
-        Some(found @ LockValue::Exclusive(_)) if is_shared => {
+        Some(found @ LockValue::Exclusive(_)) if mutation.op == MutationOp::SharedLock => {
             return Err(key_is_locked(found, key));
         }
-        Some(LockValue::Exclusive(lock)) => (check_lock(lock, key, props, &request)?, None),
-        None => (check_absent(reader, key, props, &request)?, None),
+        Some(LockValue::Exclusive(lock)) => check_lock(lock, key, props, &request)?,
+        None => check_absent(reader, key, props, &request)?,
     };
-    let (held, amended) = match status {
-        Status::Duplicate(lock) if lock.use_async_commit => return Ok(lock.min_commit_ts),
-        Status::Duplicate(_) => return Ok(TimeStamp::zero()),
-        Status::Flushed(lock) => return flush_again(txn, reader, props, request, (&lock, mode)),
-        Status::Pessimistic(lock) => (Some(lock), None),
-        Status::NotLocked(known) => (None, known),
-    };
-    let rule = conflict_rule(props, request.action);
-    let known = match amended {
-        Some(known) => known,
-        None if skips_constraint_check(props, request.action) => Known::Nothing,
-        None => {
-            let newest = check_newer_version(reader, key, props.primary, rule)?;
-            if request.mutation.op.should_not_exist() {
-                check_not_exists(reader, key, props.start_ts, &newest)?;
-            }
-            Known::Newest(newest)
+
+    // 2. Newer versions, and existence.
+    let mut own_lock = None;
+    let known = match status {
+        LockStatus::Duplicate(lock) if lock.use_async_commit => return Ok(lock.min_commit_ts),
+        LockStatus::Duplicate(_) => return Ok(TimeStamp::zero()),
+        LockStatus::Flushed(lock) => {
+            return flush_again(txn, reader, props, request.mutation, &lock, mode);
+        }
+        LockStatus::Amended(newest) => Known::Newest(newest),
+        LockStatus::NotLocked => check_constraints(reader, props, &request)?,
+        LockStatus::Pessimistic(lock) => {
+            own_lock = Some(lock);
+            check_constraints(reader, props, &request)?
         }
     };
-    let asserted = (&request.mutation, props.assertion_level);
-    check_mutation(reader, asserted, &known, (rule, props.primary))?;
-    let Some(lock_type) = request.mutation.op.lock_type() else {
+
+    // 3. The client's assertion.
+    let rule = conflict_rule(props, request.action);
+    check_mutation(
+        reader,
+        mutation,
+        props.assertion_level,
+        &known,
+        rule,
+        props.primary,
+    )?;
+
+    // 4. The new lock. `CheckNotExists` leaves none.
+    let Some(lock_type) = mutation.op.lock_type() else {
         return Ok(least_commit_ts(props));
     };
-    if container.is_some() && mode.kind() != CommitKind::TwoPhase {
+    if shared_locks.is_some() && mode.kind() != CommitKind::TwoPhase {
         // CheckSecondaryLocks would consider such a transaction rolled back.
         return invalid("a shared lock commits in two phases, not by itself");
     }
-    let lock = new_lock(lock_type, props, held.as_ref(), &known);
-    let place = (held.is_some(), container);
-    Ok(write_lock(txn, props, request.mutation, lock, place, mode))
+
+    let lock = new_lock(lock_type, props, own_lock.as_ref(), &known);
+    let slot = match shared_locks {
+        Some(locks) => LockSlot::Shared(locks),
+        None if own_lock.is_some() => LockSlot::Own,
+        None => LockSlot::Empty,
+    };
+    Ok(write_lock(txn, props, request.mutation, lock, slot, mode))
 }
 
-/// Makes the checks of [`prewrite_key`], for a change that a later one of the same request takes
-/// the place of.
+/// Checks that no newer version conflicts with the mutation, and that an inserted key does not
+/// exist, unless the request lets the store skip both.
+fn check_constraints<S: Snapshot>(
+    reader: &mut SnapshotReader<S>,
+    props: &PrewriteProps<'_>,
+    request: &KeyPrewrite,
+) -> Result<Known> {
+    if skips_constraint_check(props, request.action) {
+        return Ok(Known::Nothing);
+    }
+
+    let key = &request.mutation.key;
+    let rule = conflict_rule(props, request.action);
+    let newest = check_newer_version(reader, key, props.primary, rule)?;
+
+    if request.mutation.op.should_not_exist() {
+        check_not_exists(reader, key, props.start_ts, &newest)?;
+    }
+    Ok(Known::Newest(newest))
+}
+
+/// Makes the checks of [`prewrite_key`] for a mutation that a later one of the request replaces.
 pub(in crate::txn) fn check_key<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     props: &PrewriteProps<'_>,
@@ -173,20 +219,28 @@ fn invalid<T>(what: &str) -> Result<T> {
 }
 
 fn conflict_rule(props: &PrewriteProps<'_>, action: PessimisticAction) -> ConflictRule {
-    match (props.for_update_ts, action) {
-        (ts, _) if ts.is_zero() => ConflictRule::Optimistic,
-        (_, PessimisticAction::CheckConstraint) => ConflictRule::Deferred,
-        (for_update_ts, _) => ConflictRule::NotLocked { for_update_ts },
+    if !props.is_pessimistic() {
+        return ConflictRule::Optimistic;
+    }
+
+    match action {
+        PessimisticAction::CheckConstraint => ConflictRule::Deferred,
+        PessimisticAction::CheckLock | PessimisticAction::Skip => ConflictRule::NotLocked {
+            for_update_ts: props.for_update_ts,
+        },
     }
 }
 
 fn skips_constraint_check(props: &PrewriteProps<'_>, action: PessimisticAction) -> bool {
-    if props.for_update_ts.is_zero() {
+    if !props.is_pessimistic() {
         return props.skip_constraint_check;
     }
+
     match action {
+        // The lock request has made the check, and the lock has kept writers out since.
         PessimisticAction::CheckLock => true,
         PessimisticAction::CheckConstraint => false,
+        // The transaction's other locks protect the key, but may be gone when a retry arrives.
         PessimisticAction::Skip => !props.is_retry,
     }
 }
@@ -196,14 +250,14 @@ fn skips_constraint_check(props: &PrewriteProps<'_>, action: PessimisticAction) 
 fn locked(found: LockValue, key: &Key, props: &PrewriteProps<'_>) -> Error {
     let mut error = key_is_locked(found, key);
     if let Error::KeyIsLocked(info) = &mut error
-        && !props.for_update_ts.is_zero()
+        && props.is_pessimistic()
     {
         info.set_lock_ttl(0);
     }
     error
 }
 
-fn lost(key: &Key, props: &PrewriteProps<'_>, reason: PessimisticLockLoss) -> Result<Status> {
+fn lost(key: &Key, props: &PrewriteProps<'_>, reason: PessimisticLockLoss) -> Result<LockStatus> {
     Err(Error::PessimisticLockNotFound {
         start_ts: props.start_ts,
         key: raw_key(key)?,
@@ -217,52 +271,58 @@ fn check_lock(
     key: &Key,
     props: &PrewriteProps<'_>,
     request: &KeyPrewrite,
-) -> Result<Status> {
+) -> Result<LockStatus> {
     if lock.ts == props.start_ts {
         return check_own(lock, key, props, request);
     }
+
     if request.action == PessimisticAction::CheckLock {
         return lost(key, props, PessimisticLockLoss::LockTsMismatch);
     }
     Err(locked(lock.into(), key, props))
 }
 
-/// The key carries a lock of this transaction.
+/// Checks a lock that this transaction has on the key.
 fn check_own(
     lock: Lock,
     key: &Key,
     props: &PrewriteProps<'_>,
     request: &KeyPrewrite,
-) -> Result<Status> {
+) -> Result<LockStatus> {
+    assert_eq!(lock.ts, props.start_ts, "the lock is the transaction's own");
+
     if !lock.is_pessimistic() {
         // One without a generation is older than any flush.
         return Ok(if lock.generation < props.generation {
-            Status::Flushed(lock)
+            LockStatus::Flushed(lock)
         } else {
-            Status::Duplicate(lock)
+            LockStatus::Duplicate(lock)
         });
     }
-    if props.for_update_ts.is_zero() {
+
+    if !props.is_pessimistic() {
         return Err(Error::LockTypeNotMatch {
             start_ts: props.start_ts,
             key: raw_key(key)?,
             pessimistic: true,
         });
     }
+
+    // The client may have lost the lock and got it again, and then have missed a write in between.
     let expected = request.expected_for_update_ts;
     if expected.is_some_and(|expected| expected != lock.for_update_ts) {
         return lost(key, props, PessimisticLockLoss::LockForUpdateTsMismatch);
     }
-    Ok(Status::Pessimistic(lock))
+    Ok(LockStatus::Pessimistic(lock))
 }
 
-/// The key carries shared locks.
+/// Checks the shared locks on the key, of which this transaction must have one to prewrite it.
 fn check_shared(
     locks: &SharedLocks,
     key: &Key,
     props: &PrewriteProps<'_>,
     request: &KeyPrewrite,
-) -> Result<Status> {
+) -> Result<LockStatus> {
     let is_shared = request.mutation.op == MutationOp::SharedLock;
     match locks.get(props.start_ts) {
         Some(own) if is_shared => check_own(own.clone(), key, props, request),
@@ -283,23 +343,24 @@ fn check_absent<S: Snapshot>(
     key: &Key,
     props: &PrewriteProps<'_>,
     request: &KeyPrewrite,
-) -> Result<Status> {
+) -> Result<LockStatus> {
     if request.action != PessimisticAction::CheckLock {
-        return Ok(Status::NotLocked(None));
+        return Ok(LockStatus::NotLocked);
     }
-    fail::fail_point!("storage_lost_lock_unnoticed", |_| Ok(Status::NotLocked(
-        None
-    )));
+    fail::fail_point!("storage_lost_lock_unnoticed", |_| Ok(LockStatus::NotLocked));
+
     let missing = PessimisticLockLoss::LockMissingAmendFail;
     if request.mutation.op == MutationOp::SharedLock {
         return lost(key, props, missing);
     }
+
     match reader.seek_write(key, TimeStamp::max())? {
         Some((commit_ts, _)) if commit_ts >= props.start_ts => lost(key, props, missing),
-        newest => Ok(Status::NotLocked(Some(Known::Newest(newest)))),
+        newest => Ok(LockStatus::Amended(newest)),
     }
 }
 
+/// Builds the lock of a prewrite. `held` is the transaction's lock that it replaces.
 fn new_lock(
     lock_type: LockType,
     props: &PrewriteProps<'_>,
@@ -317,6 +378,7 @@ fn new_lock(
     lock.min_commit_ts = props.min_commit_ts;
     lock.txn_source = props.txn_source;
     lock.generation = props.generation;
+
     if let Some(held) = held {
         // Keep the TTL and `min_commit_ts` that other transactions have seen on the replaced lock.
         lock.ttl = lock.ttl.max(held.ttl);
@@ -325,6 +387,8 @@ fn new_lock(
             lock.for_update_ts = lock.for_update_ts.max(held.for_update_ts);
         }
     }
+
+    // Its commit record will change no data, so readers need a pointer to the version that does.
     if lock_type == LockType::Lock {
         lock.last_change = match (known, held) {
             (Known::Nothing, Some(held)) => held.last_change,
@@ -340,10 +404,15 @@ fn flush_again<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     props: &PrewriteProps<'_>,
-    request: KeyPrewrite,
-    (flushed, mode): (&Lock, &mut CommitMode<'_>),
+    mutation: Mutation,
+    flushed: &Lock,
+    mode: &mut CommitMode<'_>,
 ) -> Result<TimeStamp> {
-    let KeyPrewrite { mutation, .. } = request;
+    assert!(
+        flushed.generation < props.generation,
+        "only a newer flush replaces a lock"
+    );
+
     let key = &mutation.key;
     if mutation.op.should_not_exist() {
         match flushed.lock_type {
@@ -356,26 +425,30 @@ fn flush_again<S: Snapshot>(
             }
         }
     }
+
     let Some(lock_type) = mutation.op.lock_type() else {
         return Ok(least_commit_ts(props));
     };
+
     let had_long_value = flushed.lock_type == LockType::Put && flushed.short_value.is_none();
     let has_long_value = mutation.op.has_value() && !is_short_value(&mutation.value);
     if had_long_value && !has_long_value {
         // Neither commit nor rollback would find the old value: they see only the newest lock.
         txn.delete_value(key.clone(), flushed.ts);
     }
+
     let lock = new_lock(lock_type, props, Some(flushed), &Known::Nothing);
-    Ok(write_lock(txn, props, mutation, lock, (true, None), mode))
+    Ok(write_lock(txn, props, mutation, lock, LockSlot::Own, mode))
 }
 
-/// Writes the lock and its value according to the commit mode.
+/// Writes the lock and its value according to the commit mode. Returns its `min_commit_ts`, as
+/// [`prewrite_key`] does.
 fn write_lock(
     txn: &mut MvccTxn,
     props: &PrewriteProps<'_>,
     mutation: Mutation,
     mut lock: Lock,
-    (was_held, container): (bool, Option<SharedLocks>),
+    slot: LockSlot,
     mode: &mut CommitMode<'_>,
 ) -> TimeStamp {
     let key = mutation.key;
@@ -386,8 +459,9 @@ fn write_lock(
             txn.put_value(key.clone(), lock.ts, mutation.value);
         }
     }
+
     let min_commit_ts = mode.publish(&key, &mut lock, props.for_update_ts);
-    mode.lock(txn, key, lock, was_held, container);
+    mode.lock(txn, key, lock, slot);
     min_commit_ts
 }
 

@@ -58,7 +58,8 @@ impl Below<'_> {
     fn last_change<S: Snapshot>(
         self,
         reader: &mut SnapshotReader<S>,
-        (key, start_ts): (&Key, TimeStamp),
+        key: &Key,
+        start_ts: TimeStamp,
         previous: Option<&(TimeStamp, Write)>,
     ) -> Result<LastChange> {
         let Below::Stays(concurrency_manager) = self else {
@@ -142,7 +143,11 @@ pub fn rollback_lock<S: Snapshot>(
         txn.delete_value(key.clone(), lock.ts);
     }
     let protected = key.is_encoded_from(&lock.primary) || lock.generation > 0;
-    let record = (lock.ts, protected.into(), overlapped);
+    let record = RollbackRecord {
+        start_ts: lock.ts,
+        protected: protected.into(),
+        overlapped,
+    };
     let below = Below::Stays(concurrency_manager);
     leave_record(txn, reader, key, record, collapse, below)?;
     txn.unlock(key.clone(), lock.ts, None);
@@ -169,7 +174,11 @@ fn rollback_shared_member<S: Snapshot>(
         }
         TxnCommitRecord::SingleRecord { .. } | TxnCommitRecord::OverlappedRollback { .. } => {}
         TxnCommitRecord::None { overlapped } => {
-            let record = (start_ts, Protected::No, overlapped);
+            let record = RollbackRecord {
+                start_ts,
+                protected: Protected::No,
+                overlapped,
+            };
             leave_record(txn, reader, key, record, collapse, Below::MayChange)?;
         }
     }
@@ -186,7 +195,8 @@ pub fn rollback_missing_lock<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
     found: Option<LockValue>,
-    (action, resolving_pessimistic_lock): (MissingLockAction, bool),
+    action: MissingLockAction,
+    resolving_pessimistic_lock: bool,
     concurrency_manager: &ConcurrencyManager,
 ) -> Result<MissingLockStatus> {
     let start_ts = txn.start_ts;
@@ -227,7 +237,12 @@ pub fn rollback_missing_lock<S: Snapshot>(
     {
         remember_under_lock(txn, key, lock, start_ts);
     }
-    let record = (start_ts, protected, overlapped);
+
+    let record = RollbackRecord {
+        start_ts,
+        protected,
+        overlapped,
+    };
     leave_record(txn, reader, key, record, collapse, below)?;
     Ok(MissingLockStatus::RollbackWritten)
 }
@@ -243,7 +258,11 @@ pub fn rollback_pessimistic_secondary<S: Snapshot>(
     let start_ts = txn.start_ts;
     let status = match reader.get_txn_commit_record(key)? {
         TxnCommitRecord::None { overlapped } => {
-            let record = (start_ts, Protected::Yes, overlapped);
+            let record = RollbackRecord {
+                start_ts,
+                protected: Protected::Yes,
+                overlapped,
+            };
             let below = Below::Stays(concurrency_manager);
             leave_record(txn, reader, key, record, Collapse::Yes, below)?;
             MissingLockStatus::RollbackWritten
@@ -267,7 +286,8 @@ pub fn rollback_key<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
     current_ts: TimeStamp,
-    (action, collapse): (MissingLockAction, Collapse),
+    action: MissingLockAction,
+    collapse: Collapse,
     concurrency_manager: &ConcurrencyManager,
 ) -> Result<MissingLockStatus> {
     let start_ts = txn.start_ts;
@@ -291,11 +311,16 @@ pub fn rollback_key<S: Snapshot>(
             rollback_shared_member(txn, reader, key, locks, collapse)?;
             Ok(MissingLockStatus::RollbackWritten)
         }
-        found => {
-            let how = (action, false);
-            rollback_missing_lock(txn, reader, key, found, how, concurrency_manager)
-        }
+        found => rollback_missing_lock(txn, reader, key, found, action, false, concurrency_manager),
     }
+}
+
+/// The rollback record that a transaction is to leave on a key.
+struct RollbackRecord {
+    start_ts: TimeStamp,
+    protected: Protected,
+    /// Another transaction's commit record at `start_ts`, where this record would go.
+    overlapped: Option<OverlappedWrite>,
 }
 
 /// Writes a rollback record, or sets the overlapped rollback flag on another transaction's record
@@ -305,19 +330,19 @@ fn leave_record<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
-    (start_ts, protected, overlapped): (TimeStamp, Protected, Option<OverlappedWrite>),
+    record: RollbackRecord,
     collapse: Collapse,
     below: Below<'_>,
 ) -> Result<()> {
+    let start_ts = record.start_ts;
     let previous = reader.seek_write(key, start_ts)?;
     if collapse == Collapse::Yes {
         collapse_record(txn, key, previous.as_ref());
     }
-    let write = match (overlapped, protected) {
+    let write = match (record.overlapped, record.protected) {
         (None, protected) => {
             let mut write = Write::new_rollback(start_ts, protected);
-            let place = (key, start_ts);
-            write.last_change = below.last_change(reader, place, previous.as_ref())?;
+            write.last_change = below.last_change(reader, key, start_ts, previous.as_ref())?;
             write
         }
         (Some(overlapped), Protected::Yes) => overlapped

@@ -66,13 +66,13 @@ pub(super) fn rollback_unprotected<S: Snapshot>(
     key: &Key,
     concurrency_manager: &ConcurrencyManager,
 ) -> Result<()> {
-    let how = (MissingLockAction::Rollback, Collapse::Yes);
     match rollback_key(
         txn,
         reader,
         key,
         TimeStamp::zero(),
-        how,
+        MissingLockAction::Rollback,
+        Collapse::Yes,
         concurrency_manager,
     )? {
         MissingLockStatus::Committed(commit_ts) => Err(mvcc::Error::Committed {

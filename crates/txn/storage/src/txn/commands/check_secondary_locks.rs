@@ -144,9 +144,15 @@ impl CheckSecondaryLocks {
                     rollback_pessimistic_secondary(txn, reader, key, concurrency_manager)?
                 }
                 found => {
-                    let how = (MissingLockAction::ProtectedRollback, false);
-                    let status =
-                        rollback_missing_lock(txn, reader, key, found, how, concurrency_manager)?;
+                    let status = rollback_missing_lock(
+                        txn,
+                        reader,
+                        key,
+                        found,
+                        MissingLockAction::ProtectedRollback,
+                        false,
+                        concurrency_manager,
+                    )?;
                     if status == MissingLockStatus::RollbackWritten {
                         collapse_below(txn, reader, key)?;
                     }

@@ -101,9 +101,11 @@ impl KeyedCommand for Commit {
         manager: &ConcurrencyManager,
     ) -> Result<TimeStamp> {
         for key in &self.target.keys {
+            // A log backup's checkpoint may have passed `commit_ts`: see `CommitFloor`.
             if let Some(floor) = manager.commit_floor().above(self.commit_ts, key) {
                 reject_if_commit_point(txn, reader, key, self.commit_ts, floor)?;
             }
+
             commit_key(txn, reader, key, self.commit_ts, self.role)?;
         }
         Ok(self.commit_ts)

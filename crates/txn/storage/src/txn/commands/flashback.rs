@@ -83,7 +83,8 @@ impl Target {
 
     fn new(
         ctx: Option<Context>,
-        (start, end): (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         version: u64,
         start_ts: u64,
     ) -> Result<Self> {
@@ -114,8 +115,13 @@ impl Target {
 
     /// Checks that the range contains only keys of one key mode.
     fn check_api(&self, storage: ApiVersion) -> Result<()> {
-        let range = (self.start.as_ref(), self.end.as_ref());
-        check_txn_range(storage, &self.ctx, CommandKind::FlashbackToVersion, range)
+        check_txn_range(
+            storage,
+            &self.ctx,
+            CommandKind::FlashbackToVersion,
+            self.start.as_ref(),
+            self.end.as_ref(),
+        )
     }
 
     /// Rejects a step whose snapshot shows the region in another flashback, or in none. A stale
@@ -154,8 +160,13 @@ impl TryFrom<kvrpcpb::PrepareFlashbackToVersionRequest> for PrepareFlashback {
 
     fn try_from(mut req: kvrpcpb::PrepareFlashbackToVersionRequest) -> Result<Self> {
         let ctx = req.context.take();
-        let range = (req.get_start_key(), req.get_end_key());
-        let target = Target::new(ctx, range, req.get_version(), req.get_start_ts())?;
+        let target = Target::new(
+            ctx,
+            req.get_start_key(),
+            req.get_end_key(),
+            req.get_version(),
+            req.get_start_ts(),
+        )?;
         Ok(Self { target })
     }
 }
@@ -214,8 +225,13 @@ impl TryFrom<kvrpcpb::FlashbackToVersionRequest> for Flashback {
 
     fn try_from(mut req: kvrpcpb::FlashbackToVersionRequest) -> Result<Self> {
         let ctx = req.context.take();
-        let range = (req.get_start_key(), req.get_end_key());
-        let target = Target::new(ctx, range, req.get_version(), req.get_start_ts())?;
+        let target = Target::new(
+            ctx,
+            req.get_start_key(),
+            req.get_end_key(),
+            req.get_version(),
+            req.get_start_ts(),
+        )?;
         let (start_ts, commit_ts) = (target.start_ts, TimeStamp::from(req.get_commit_ts()));
         if commit_ts <= start_ts {
             return Err(mvcc::Error::InvalidTxnTso {
@@ -434,8 +450,7 @@ impl<E: Engine, L: LockManager> Work<E, L> {
     ) -> Result<(SnapshotReader<E::Snap>, ChangedKeys)> {
         let mut reader = self.reader().await?;
         let Target { end, version, .. } = &self.target;
-        let range = (from, end.as_ref());
-        let changed = reader.scan_changed_keys(range, *version, (limit, BATCH_PASSED));
+        let changed = reader.scan_changed_keys(from, end.as_ref(), *version, limit, BATCH_PASSED);
         crate::statistics::record(kind, &reader.take_statistics(), &self.tracker);
 
         Ok((reader, without_reserved_keys(changed?)?))

@@ -338,7 +338,7 @@ impl WriteCommand for CommitFirst {
         } else {
             let role = CommitRole::Unknown;
             let committed = commit_key(&mut txn, &mut reader, &self.key, self.commit_ts, role);
-            committed.map(drop).map_err(Into::into)
+            committed.map_err(Into::into)
         };
         ctx.statistics.add(&reader.take_statistics());
         released?;

@@ -226,11 +226,12 @@ impl Flush {
         let mut locks = BlockingLocks::new(budget);
         let mut failed_assertion = None;
         let replaced = replaced(&self.keys);
-        for (at, request) in self.keys.into_iter().enumerate() {
+        for (index, request) in self.keys.into_iter().enumerate() {
             let key = request.mutation.key.clone();
-            let flushed = match replaced.contains(&at) {
-                false => prewrite_key(txn, reader, &props, request, &mut mode),
-                true => check_key(reader, &props, request, &mode),
+            let flushed = if replaced.contains(&index) {
+                check_key(reader, &props, request, &mode)
+            } else {
+                prewrite_key(txn, reader, &props, request, &mut mode)
             };
             let Err(error) = flushed else {
                 continue;

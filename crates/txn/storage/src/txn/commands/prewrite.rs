@@ -123,8 +123,10 @@ impl WriteCommand for Prewrite {
         let secondaries: usize = self.secondaries.iter().map(Vec::len).sum();
         let mutations = self.keys.iter().map(|key| &key.mutation);
         let mutations: usize = mutations
-            .map(|m| m.key.as_encoded().len() + m.value.len())
+            .map(|mutation| mutation.key.as_encoded().len() + mutation.value.len())
             .sum();
+
+        // Each lock stores the primary key.
         secondaries + mutations + self.primary.len() * self.keys.len()
     }
 
@@ -169,59 +171,65 @@ impl WriteCommand for Prewrite {
         snapshot: S,
         ctx: &mut WriteContext<'_>,
     ) -> Result<WriteResult<PrewriteResult>> {
+        // The existence check reveals the state at `start_ts`, so nothing may commit below it
+        // later.
+        let start_ts = self.start_ts;
         let should_not_exist = |key: &KeyPrewrite| key.mutation.op.should_not_exist();
         if self.keys.iter().any(should_not_exist) {
-            // The existence check reveals the state at `start_ts`, so nothing may commit below it
-            // later.
             ctx.concurrency_manager
-                .update_max_ts(self.start_ts, Self::KIND)?;
+                .update_max_ts(start_ts, Self::KIND)?;
         }
-        if !self.for_update_ts.is_zero() && ctx.txn_status.committed(self.start_ts).is_some() {
+
+        // A pessimistic prewrite skips the conflict check of the keys that it has not locked. If
+        // its transaction has committed, it is a late copy, and must make that check like a retry.
+        let is_pessimistic = !self.for_update_ts.is_zero();
+        if is_pessimistic && ctx.txn_status.committed(start_ts).is_some() {
             self.ctx.set_is_retry_request(true);
         }
+
         let fill_cache = !self.ctx.get_not_fill_cache();
-        let mut txn = MvccTxn::new(self.start_ts);
-        let mut reader = SnapshotReader::new(self.start_ts, snapshot, fill_cache);
+        let mut txn = MvccTxn::new(start_ts);
+        let mut reader = SnapshotReader::new(start_ts, snapshot, fill_cache);
         let mut mode = CommitMode::new(
             self.kind,
             ctx.concurrency_manager,
             self.max_commit_ts,
             std::mem::take(&mut self.secondaries),
         );
-        let start_ts = self.start_ts;
-        let processed = self.prewrite_all(&mut txn, &mut reader, &mut mode, ctx.budget());
+
+        // The reads count even if the prewrite fails.
+        let outcome = self.prewrite_all(&mut txn, &mut reader, &mut mode, ctx.budget());
         ctx.statistics.add(&reader.take_statistics());
-        if let Some(result) = processed? {
-            return Ok(WriteResult::unchanged(result));
+
+        match outcome? {
+            Outcome::AllLocked => Ok(finish(txn, mode)),
+            // Dropping `mode` removes the memory locks of the keys that have passed.
+            Outcome::NoWrite(output) => Ok(WriteResult::unchanged(output)),
         }
-        let kind = mode.kind();
-        let (ts, memory_locks) = mode.finish(&mut txn);
-        let one_pc = kind == CommitKind::OnePhase;
-        let output = PrewriteResult {
-            locks: Vec::new(),
-            min_commit_ts: if one_pc { TimeStamp::zero() } else { ts },
-            one_pc_commit_ts: if one_pc { ts } else { TimeStamp::zero() },
-        };
-        let mut result = WriteResult::from_txn(txn, output);
-        result.one_pc = one_pc;
-        result.at_commit = kind != CommitKind::TwoPhase;
-        result.memory_locks = memory_locks;
-        if one_pc && !ts.is_zero() {
-            result.committed.push((start_ts, ts));
-        }
-        Ok(result)
     }
 }
 
+/// How the checks of all keys of a prewrite have ended.
+enum Outcome {
+    /// Every key has passed, and the `MvccTxn` is to be written.
+    AllLocked,
+    /// Other transactions hold keys, or this one has committed already.
+    NoWrite(PrewriteResult),
+}
+
 impl Prewrite {
-    /// Locks all keys. Returns a result instead if nothing is to be written.
+    /// Checks and locks each key.
     fn prewrite_all<S: Snapshot>(
         self,
         txn: &mut MvccTxn,
         reader: &mut SnapshotReader<S>,
         mode: &mut CommitMode<'_>,
         budget: ReadBudget,
-    ) -> Result<Option<PrewriteResult>> {
+    ) -> Result<Outcome> {
+        let is_optimistic = self.for_update_ts.is_zero();
+        let skip_constraint_check = self.skip_constraint_check
+            || (is_optimistic && range_is_untouched(reader, &self.keys)?);
+
         let props = PrewriteProps {
             start_ts: self.start_ts,
             primary: &self.primary,
@@ -230,59 +238,90 @@ impl Prewrite {
             for_update_ts: self.for_update_ts,
             min_commit_ts: self.min_commit_ts,
             assertion_level: self.assertion_level,
-            skip_constraint_check: self.skip_constraint_check
-                || (self.for_update_ts.is_zero() && range_is_untouched(reader, &self.keys)?),
+            skip_constraint_check,
             is_retry: self.ctx.get_is_retry_request(),
             txn_source: self.ctx.get_txn_source(),
             generation: 0,
         };
+
+        let replaced = replaced(&self.keys);
         let mut locks = BlockingLocks::new(budget);
         let mut failed_assertion = None;
-        let replaced = replaced(&self.keys);
-        for (at, request) in self.keys.into_iter().enumerate() {
+
+        for (index, request) in self.keys.into_iter().enumerate() {
             let key = request.mutation.key.clone();
-            let prewritten = match replaced.contains(&at) {
-                false => prewrite_key(txn, reader, &props, request, mode),
-                true => check_key(reader, &props, request, mode),
+            let prewritten = if replaced.contains(&index) {
+                check_key(reader, &props, request, mode)
+            } else {
+                prewrite_key(txn, reader, &props, request, mode)
             };
-            let may_be_late_copy = match &prewritten {
+
+            // A client must not be told of a conflict or a fallback if its transaction has
+            // committed through an earlier copy of this request.
+            let may_have_committed = match &prewritten {
                 Ok(min_commit_ts) => mode.falls_back(*min_commit_ts),
                 Err(error) => may_be_late_copy(error, props.start_ts),
             };
-            if may_be_late_copy
+            if may_have_committed
                 && let Some(commit_ts) = reader.get_txn_commit_record(&key)?.committed_at()
             {
-                let kinds = (self.kind, mode.kind());
-                return Ok(Some(already_committed(commit_ts, kinds)));
+                let output = already_committed(commit_ts, self.kind, mode.kind());
+                return Ok(Outcome::NoWrite(output));
             }
-            let error = match prewritten {
-                Ok(min_commit_ts) => {
-                    mode.allow(txn, min_commit_ts);
-                    continue;
-                }
-                Err(error) => error,
-            };
-            match error {
-                mvcc::Error::KeyIsLocked(lock) => {
-                    if !locks.push(*lock) {
+
+            match prewritten {
+                Ok(min_commit_ts) => mode.allow(txn, min_commit_ts),
+                Err(mvcc::Error::KeyIsLocked(lock)) => {
+                    let has_room = locks.push(*lock);
+                    if !has_room {
                         break;
                     }
                 }
-                error @ mvcc::Error::AssertionFailed { .. } => {
+                Err(error @ mvcc::Error::AssertionFailed { .. }) => {
                     failed_assertion.get_or_insert(error);
                 }
-                error => return Err(error.into()),
+                Err(error) => return Err(error.into()),
             }
         }
+
         match failed_assertion {
             Some(error) => Err(error.into()),
-            None if locks.found.is_empty() => Ok(None),
-            None => Ok(Some(PrewriteResult {
+            None if locks.found.is_empty() => Ok(Outcome::AllLocked),
+            None => Ok(Outcome::NoWrite(PrewriteResult {
                 locks: locks.found,
                 ..PrewriteResult::default()
             })),
         }
     }
+}
+
+/// Completes the modifications and the output of a prewrite whose keys have all passed.
+fn finish(mut txn: MvccTxn, mode: CommitMode<'_>) -> WriteResult<PrewriteResult> {
+    let start_ts = txn.start_ts;
+    let kind = mode.kind();
+    let (chosen_ts, memory_locks) = mode.finish(&mut txn);
+
+    let mut result = WriteResult::from_txn(txn, PrewriteResult::default());
+    result.memory_locks = memory_locks;
+
+    match kind {
+        CommitKind::TwoPhase => {}
+        CommitKind::Async => {
+            result.output.min_commit_ts = chosen_ts;
+            result.at_commit = true;
+        }
+        CommitKind::OnePhase => {
+            result.output.one_pc_commit_ts = chosen_ts;
+            result.at_commit = true;
+            result.one_pc = true;
+
+            // A request without mutations has no timestamp, and commits nothing.
+            if !chosen_ts.is_zero() {
+                result.committed.push((start_ts, chosen_ts));
+            }
+        }
+    }
+    result
 }
 
 /// The locks that block a request, as many as fit into its response.
@@ -316,11 +355,13 @@ impl BlockingLocks {
 /// transaction as complete.
 fn already_committed(
     commit_ts: TimeStamp,
-    (requested, kind): (CommitKind, CommitKind),
+    requested: CommitKind,
+    kind: CommitKind,
 ) -> PrewriteResult {
     if kind != requested {
         return PrewriteResult::default();
     }
+
     PrewriteResult {
         locks: Vec::new(),
         min_commit_ts: commit_ts,
@@ -334,14 +375,16 @@ fn already_committed(
 /// Returns the indexes of mutations that a later mutation of the same key replaces.
 pub(super) fn replaced(requests: &[KeyPrewrite]) -> HashSet<usize> {
     let mut replaced = HashSet::new();
+
     // Clients send sorted, unique keys, which need no set.
     if requests.is_sorted_by(|a, b| a.mutation.key < b.mutation.key) {
         return replaced;
     }
+
     let mut written = HashSet::with_capacity(requests.len());
-    for (at, KeyPrewrite { mutation, .. }) in requests.iter().enumerate().rev() {
+    for (index, KeyPrewrite { mutation, .. }) in requests.iter().enumerate().rev() {
         if mutation.op.lock_type().is_some() && !written.insert(&mutation.key) {
-            replaced.insert(at);
+            replaced.insert(index);
         }
     }
     replaced
@@ -355,6 +398,7 @@ pub(super) fn range_is_untouched<S: Snapshot>(
     if requests.len() <= RANGE_PROBE_MUTATIONS_MIN {
         return Ok(false);
     }
+
     let keys = || requests.iter().map(|request| &request.mutation.key);
     match (keys().min(), keys().max()) {
         (Some(first), Some(last)) => Ok(!reader.range_has_write(first, last)?),

@@ -25,8 +25,11 @@ impl TryFrom<PrewriteRequest> for Prewrite {
             let what = "file-based transactions (txn_file_chunks)";
             return Err(Error::Unsupported(what.to_owned()));
         }
+
         let start_ts = TimeStamp::from(req.get_start_version());
         check_ts("start_version", start_ts)?;
+
+        // In these fields, zero means none.
         let for_update_ts = TimeStamp::from(req.get_for_update_ts());
         let min_commit_ts = TimeStamp::from(req.get_min_commit_ts());
         for (field, ts) in [
@@ -37,30 +40,9 @@ impl TryFrom<PrewriteRequest> for Prewrite {
                 check_ts(field, ts)?;
             }
         }
-        let actions = pessimistic_actions(&req)?;
-        let constraints = req.take_for_update_ts_constraints();
-        let mutations = req.take_mutations().into_iter();
-        let keys: Result<Vec<_>> = mutations
-            .zip(actions)
-            .map(|(wire, action)| {
-                Ok(KeyPrewrite {
-                    mutation: mutation(wire)?,
-                    action,
-                    expected_for_update_ts: None,
-                })
-            })
-            .collect();
-        let mut keys = keys?;
-        for constraint in constraints {
-            let index = constraint.get_index() as usize;
-            match keys.get_mut(index) {
-                Some(key) => {
-                    let expected = constraint.get_expected_for_update_ts();
-                    key.expected_for_update_ts = Some(expected.into());
-                }
-                None => return invalid(format!("for_update_ts_constraints: no mutation {index}")),
-            }
-        }
+
+        let keys = take_keys(&mut req)?;
+
         Ok(Self {
             ctx: take_context(req.context.take()),
             kind: commit_kind(&req),
@@ -77,6 +59,29 @@ impl TryFrom<PrewriteRequest> for Prewrite {
             skip_constraint_check: req.get_skip_constraint_check(),
         })
     }
+}
+
+/// Takes the mutations, each with the checks that a pessimistic transaction requests for it.
+fn take_keys(req: &mut PrewriteRequest) -> Result<Vec<KeyPrewrite>> {
+    let actions = pessimistic_actions(req)?;
+
+    let mut keys = Vec::with_capacity(actions.len());
+    for (wire, action) in req.take_mutations().into_iter().zip(actions) {
+        keys.push(KeyPrewrite {
+            mutation: mutation(wire)?,
+            action,
+            expected_for_update_ts: None,
+        });
+    }
+
+    for constraint in req.get_for_update_ts_constraints() {
+        let index = constraint.get_index() as usize;
+        let Some(key) = keys.get_mut(index) else {
+            return invalid(format!("for_update_ts_constraints: no mutation {index}"));
+        };
+        key.expected_for_update_ts = Some(constraint.get_expected_for_update_ts().into());
+    }
+    Ok(keys)
 }
 
 /// Returns the requested commit mode. 1PC falls back to 2PC, not to async commit, whose
@@ -96,13 +101,15 @@ fn commit_kind(req: &PrewriteRequest) -> CommitKind {
 /// The Rust client splits the keys of a transaction by region, but sends each region the list for
 /// all keys. That is unambiguous as long as all entries are equal.
 fn pessimistic_actions(req: &PrewriteRequest) -> Result<Vec<PessimisticAction>> {
-    let (given, mutations) = (req.get_pessimistic_actions(), req.get_mutations().len());
+    let given = req.get_pessimistic_actions();
+    let mutations = req.get_mutations().len();
     if given.len() > mutations && given.windows(2).any(|pair| pair[0] != pair[1]) {
         return invalid(format!(
             "{} pessimistic_actions for {mutations} mutations",
             given.len()
         ));
     }
+
     let mut actions: Vec<_> = given.iter().map(|action| from_wire(*action)).collect();
     actions.resize(mutations, PessimisticAction::Skip);
     if req.get_for_update_ts() == 0 {
@@ -120,7 +127,7 @@ fn from_wire(action: Action) -> PessimisticAction {
     }
 }
 
-/// A change as a prewrite or a flush brings it.
+/// Converts a mutation of a prewrite or a flush.
 pub(super) fn mutation(mut wire: kvrpcpb::Mutation) -> Result<Mutation> {
     let op = match wire.get_op() {
         Op::Put => MutationOp::Put,
@@ -133,6 +140,7 @@ pub(super) fn mutation(mut wire: kvrpcpb::Mutation) -> Result<Mutation> {
             return invalid(format!("prewrite with mutation type {op:?}"));
         }
     };
+
     let value = if op.has_value() {
         wire.take_value()
     } else {

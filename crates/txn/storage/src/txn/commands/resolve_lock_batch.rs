@@ -114,6 +114,6 @@ fn resolve<S: Snapshot>(
         // Another command removed the stale pessimistic lock between the two phases; there was
         // nothing to commit.
         Err(mvcc::Error::TxnLockNotFound { .. }) if lock.is_pessimistic() => Ok(()),
-        result => Ok(result.map(|_| ())?),
+        result => Ok(result?),
     }
 }
