@@ -8,7 +8,7 @@ use std::task::Poll;
 use engine_mem::{MemEngine, MemSnapshot};
 use engine_traits::Cf;
 use futures::Stream;
-use kv::in_memory_locks::{LockTableLimits, LockTableQuota};
+use kv::in_memory_locks::{LockTableLimits, LockTableQuota, RegionLocks};
 use kv::region_check::{check_key, check_ranges};
 use kv::{
     Engine, LocalRegion, Modify, RegionSnapshot, Result, SnapshotContext, Subscribed, WriteData,
@@ -120,6 +120,18 @@ impl RegionEngine {
         mem::take(&mut self.state.lock().request_contexts)
     }
 
+    /// Returns the table of a region's in-memory pessimistic locks.
+    #[must_use]
+    pub fn memory_locks(&self, region_id: u64) -> RegionLocks {
+        self.state.lock().peer(region_id).locks.clone()
+    }
+
+    /// Ends the event streams of the writes that a region has committed but not applied, without a
+    /// result. The region still applies them.
+    pub fn lose_results(&self, region_id: u64) {
+        self.with(|state| state.peer(region_id).lose_results());
+    }
+
     /// Rejects all further requests. Writes that are committed but not applied never get a result.
     pub fn close(&self) {
         self.with(|state| {
@@ -128,8 +140,7 @@ impl RegionEngine {
                 for request in mem::take(&mut peer.stuck) {
                     request.events.finish(Err(kv::Error::Closed));
                 }
-                let committed = peer.committed.iter_mut();
-                committed.for_each(|proposal| drop(proposal.events.take()));
+                peer.lose_results();
             }
         });
     }
@@ -185,6 +196,13 @@ impl Engine for RegionEngine {
         };
         let snapshot = state.snapshot(ctx, start_ts, false, check);
         Some(snapshot.map(RegionSnapshot::of_memory))
+    }
+
+    fn check_leader(&self, ctx: &Context) -> Result<()> {
+        // A request for an unknown region is rejected later, with its other errors.
+        let state = self.state.lock();
+        let peer = state.peers.get(&ctx.get_region_id());
+        peer.map_or(Ok(()), RegionPeer::check_leader)
     }
 
     fn async_write(

@@ -74,6 +74,10 @@ impl RegionPeer {
         self.state().check_context(ctx)
     }
 
+    pub(crate) fn check_leader(&self) -> Result<()> {
+        self.state().check_leader()
+    }
+
     /// Replica reads and stale reads do not need the leader.
     pub(crate) fn check_read(&self, ctx: &Context) -> Result<()> {
         if !ctx.get_replica_read() && !ctx.get_stale_read() {
@@ -88,6 +92,13 @@ impl RegionPeer {
         let (term, locks) = (NonZeroU64::new(self.term), self.locks.at(self.stamp()));
         RegionSnapshot::new(data, bounds, term, locks)
             .with_max_ts_synced(self.behaviour.max_ts_synced)
+    }
+
+    /// Ends the event streams of the committed writes without a result.
+    pub(crate) fn lose_results(&mut self) {
+        for proposal in &mut self.committed {
+            proposal.events = None;
+        }
     }
 
     /// Returns an up-to-date request context for the region.

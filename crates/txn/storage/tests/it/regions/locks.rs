@@ -1,6 +1,5 @@
 //! Pessimistic locks and their waiters in regions that lose their leader.
 
-use engine::not_leader;
 use kv::in_memory_locks::RegionStamp;
 use kvproto_core::metapb;
 
@@ -20,6 +19,10 @@ fn give_back(store: &Store, start: u64, key: &[u8]) {
     req.set_for_update_ts(start);
     req.mut_keys().push(key.to_vec());
     store.call(command::<_, PessimisticRollback>(req)).unwrap();
+}
+
+fn not_leader(region_id: u64) -> errorpb::Error {
+    kv::region_error::not_leader(region_id, None)
 }
 
 fn region(start: &[u8], end: &[u8]) -> metapb::Region {
@@ -99,7 +102,7 @@ fn blocks(store: &Store, key: &[u8]) -> bool {
 #[test]
 fn lock_is_written_during_a_leader_transfer() {
     let store = Store::new(1);
-    let table = store.regions.memory_locks();
+    let table = store.regions.memory_locks(NEAR);
     store.run(acquire(&store, 1, b"a")).unwrap();
     assert_eq!(table.begin_transfer().len(), 1);
     store.run(acquire(&store, 2, b"b")).unwrap();
@@ -121,7 +124,7 @@ fn lock_is_written_during_a_leader_transfer() {
 fn lock_table_of_another_term_is_not_trusted() {
     let store = Store::new(1);
     store.run(acquire(&store, 1, b"a")).unwrap();
-    store.regions.memory_locks().lead(RegionStamp {
+    store.regions.memory_locks(NEAR).lead(RegionStamp {
         term: 8,
         version: 1,
     });
@@ -149,10 +152,7 @@ fn follower_serves_the_flushed_values_of_a_pipelined_transaction() {
     flush.mut_mutations().push(mutation(Op::Put, b"k"));
     store.call(command::<_, storage::Flush>(flush)).unwrap();
 
-    store.regions.memory_locks().step_down(RegionStamp {
-        term: 6,
-        version: 1,
-    });
+    store.regions.depose(NEAR, None);
 
     ctx.set_replica_read(true);
     let keys = vec![Key::from_raw(b"k")];

@@ -1,7 +1,6 @@
 //! Commands on several regions, some of which respond late or never, or change their leader.
 
 mod edges;
-mod engine;
 mod locks;
 mod swaps;
 mod terms;
@@ -12,14 +11,14 @@ use std::sync::Arc;
 
 use api_version::{ApiV1, ApiVersion, KvFormat};
 use concurrency_manager::ConcurrencyManager;
-use engine::{Regions, Writes};
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kv::{LocalEngine, LocalRegion};
+use kv::LocalRegion;
 use kvproto_core::errorpb;
 use kvproto_core::kvrpcpb::{self, Context, Mutation, Op};
 use lock_manager::Detector;
+use region_engine::{Loss, RegionEngine, Writes};
 use runtime::Stepper;
 use storage::{
     AcquirePessimisticLock, CasRequest, CasResult, CausalTs, CheckTxnStatus, Cleanup, Config,
@@ -31,7 +30,7 @@ use yatp::Pool;
 
 use crate::harness::{detector, local_region, tracker};
 
-/// Two regions of a store; faults are injected into the first.
+/// Two regions of a store, which share their data. Faults are injected into the first.
 const NEAR: u64 = 7;
 const FAR: u64 = 8;
 
@@ -39,8 +38,8 @@ const FAR: u64 = 8;
 struct Store<F: KvFormat = ApiV1> {
     stepper: Stepper,
     disk: MemEngine,
-    regions: Regions,
-    storage: Storage<Regions, Detector, F>,
+    regions: RegionEngine,
+    storage: Storage<RegionEngine, Detector, F>,
     commands: Pool,
 }
 
@@ -51,7 +50,7 @@ impl Store {
         Self::of_region(seed, &local_region())
     }
 
-    /// All regions are the part of the data that `region` is.
+    /// Both regions get the range of `region`.
     fn of_region(seed: u64, region: &LocalRegion) -> Self {
         let timestamps: TsoSource = Arc::new(|_| panic!("nothing here has versions"));
         Self::over(seed, region, timestamps)
@@ -65,16 +64,17 @@ impl<F: KvFormat> Store<F> {
 
     fn over(seed: u64, region: &LocalRegion, timestamps: TsoSource) -> Self {
         let stepper = Stepper::new(seed);
-        let runtime = stepper.runtime();
         let disk = MemEngine::new();
-        let local = LocalEngine::new(
-            disk.clone(),
-            region.clone(),
-            &runtime,
-            kv::Config::default(),
-            Arc::new(|reason: &str| panic!("the engine failed: {reason}")),
-        );
-        Self::serving(Regions::over(local), disk, stepper, timestamps)
+
+        let with_id = |region_id| {
+            let mut local = region.clone();
+            local.region.set_id(region_id);
+            local
+        };
+        let regions = RegionEngine::new(disk.clone(), stepper.clock(), with_id(NEAR));
+        regions.add(with_id(FAR));
+
+        Self::serving(regions, disk, stepper, timestamps)
     }
 
     /// Another store of the same cluster, which sees the same data.
@@ -83,7 +83,12 @@ impl<F: KvFormat> Store<F> {
         Self::serving(self.regions.clone(), disk, stepper, timestamps)
     }
 
-    fn serving(regions: Regions, disk: MemEngine, stepper: Stepper, timestamps: TsoSource) -> Self {
+    fn serving(
+        regions: RegionEngine,
+        disk: MemEngine,
+        stepper: Stepper,
+        timestamps: TsoSource,
+    ) -> Self {
         let runtime = stepper.runtime();
         let pool = |name: &str| yatp::Builder::new(name).threads(2).build_stepped(&stepper);
         let commands = pool("sched");
@@ -107,7 +112,8 @@ impl<F: KvFormat> Store<F> {
     }
 
     fn context(region_id: u64) -> Context {
-        let mut ctx = Regions::context(region_id);
+        let mut ctx = local_region().context();
+        ctx.set_region_id(region_id);
         if F::TAG == ApiVersion::V2 {
             ctx.set_api_version(kvrpcpb::APIVersion::V2);
         }
@@ -135,14 +141,15 @@ impl<F: KvFormat> Store<F> {
 
     /// Writes a key that is not there.
     fn swap(&self, ctx: Context, key: &[u8]) -> Response<CasResult> {
-        self.swap_from(ctx, key, (None, b"v"))
+        self.swap_from(ctx, key, None, b"v")
     }
 
     fn swap_from(
         &self,
         ctx: Context,
         key: &[u8],
-        (expected, value): (Option<&[u8]>, &[u8]),
+        expected: Option<&[u8]>,
+        value: &[u8],
     ) -> Response<CasResult> {
         let request = CasRequest {
             key: key.to_vec(),
@@ -154,6 +161,17 @@ impl<F: KvFormat> Store<F> {
         self.storage
             .raw_compare_and_swap(ctx, String::new(), request, tracker())
             .boxed()
+    }
+
+    /// Sets how the region `NEAR` handles writes.
+    fn set_writes(&self, writes: Writes) {
+        self.regions.change(NEAR, |now| now.writes = writes);
+    }
+
+    /// Gives `NEAR` to another leader for one term, and then back to this store.
+    fn reelect(&self) {
+        self.regions.depose(NEAR, None);
+        self.regions.elect(NEAR);
     }
 
     fn assert_idle(&self) {
@@ -297,7 +315,7 @@ fn commands_are_never_processed_on_a_follower() {
 #[test]
 fn a_region_that_is_stuck_stops_no_swap_elsewhere() {
     let store = Store::new(1);
-    store.regions.change(NEAR, |now| now.writes = Writes::Stuck);
+    store.set_writes(Writes::Stuck);
     let (ctx, cf) = (Store::<ApiV1>::context(NEAR), String::new());
     let (start, end) = (b"a".to_vec(), b"z".to_vec());
     let deleted = store
@@ -316,9 +334,7 @@ fn a_region_that_is_stuck_stops_no_swap_elsewhere() {
         );
     }
     assert!(behind.as_mut().now_or_never().is_none());
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Applied);
+    store.set_writes(Writes::Applied);
     store.run(deleted).unwrap();
     assert!(store.run(behind).unwrap().succeed);
     store.assert_idle();
@@ -355,7 +371,6 @@ fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
     let (leader, follower, stale) = ((false, false), (true, false), (false, true));
     let kinds = [follower, follower, follower, stale, stale, leader, leader];
     let gets = kinds.into_iter().zip([u64::MAX, 7, 9, 7, 9, 7, u64::MAX]);
-    store.regions.take_request_contexts();
     store
         .storage
         .get_run(gets.map(|(kind, ts)| get(kind, ts)).collect(), Succeeds);

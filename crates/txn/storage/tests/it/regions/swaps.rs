@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use region_engine::Behaviour;
 use runtime::Rng;
 use storage::RawGetCommand;
 
@@ -45,8 +46,8 @@ async fn client(store: &Store, rng: &Rng, seen: &RefCell<Seen>, client: u64) {
         let value = format!("{client}.{number}").into_bytes();
         let mut ctx = Store::<ApiV1>::context(region_of(key));
         ctx.set_max_execution_duration_ms(50);
-        let swap = (expected.as_deref(), value.as_slice());
-        let response = store.swap_from(ctx, &key.to_be_bytes(), swap).await;
+        let swap = store.swap_from(ctx, &key.to_be_bytes(), expected.as_deref(), &value);
+        let response = swap.await;
         let mut seen = seen.borrow_mut();
         match response {
             Ok(CasResult { succeed: true, .. }) => {
@@ -88,21 +89,34 @@ async fn inject_faults(store: &Store, rng: &Rng) {
     let timer = store.stepper.runtime().timer;
     for _ in 0..12 {
         let region = region_of(rng.below(2));
-        let kind = rng.below(4);
-        store.regions.change(region, |now| match kind {
-            0 => now.writes = Writes::Lost(rng.below(3) as usize),
-            1 => now.writes = Writes::Stuck,
-            2 => now.snapshots_wait = true,
-            _ => now.is_led = false,
-        });
+        let regions = &store.regions;
+
+        let mut is_deposed = false;
+        match rng.below(4) {
+            0 => {
+                // A write that is applied late endangers the swaps after it.
+                let loss = if rng.chance(1, 3) {
+                    Loss::Gone
+                } else {
+                    Loss::Late
+                };
+                let writes = Writes::Lost(rng.below(3) as usize, loss);
+                regions.change(region, |now| now.writes = writes);
+            }
+            1 => regions.change(region, |now| now.writes = Writes::Stuck),
+            2 => regions.change(region, |now| now.snapshots_wait = true),
+            _ => {
+                regions.depose(region, None);
+                is_deposed = true;
+            }
+        }
         timer.sleep(Duration::from_millis(rng.below(10))).await;
-        store.regions.change(region, |now| {
-            // A leader change in between increments the term.
-            now.term += u64::from(!now.is_led || rng.chance(1, 3));
-            now.is_led = true;
-            now.snapshots_wait = false;
-            now.writes = Writes::Applied;
-        });
+
+        // The leader may also have changed during the other faults.
+        if is_deposed || rng.chance(1, 3) {
+            regions.elect(region);
+        }
+        regions.change(region, |now| *now = Behaviour::default());
         timer.sleep(Duration::from_millis(rng.below(10))).await;
     }
 }

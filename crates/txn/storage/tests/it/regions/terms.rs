@@ -59,7 +59,7 @@ fn put_with_a_timestamp_of_an_earlier_term_is_rejected() {
     *gate.lock() = Some(opened);
     let mut late = store.start(put(&store, b"v"));
     assert!(late.as_mut().now_or_never().is_none());
-    store.regions.change(NEAR, |now| now.term += 2);
+    store.reelect();
     open.send(()).unwrap();
     assert!(region_error(store.run(late)).has_stale_command());
     assert_eq!(value(&store), None);
@@ -77,10 +77,8 @@ fn a_new_leader_writes_above_what_the_former_one_wrote() {
     let former = store.another(timestamps.clone());
     former.run(put(&former, b"second")).unwrap();
     assert_eq!(value(&store).unwrap(), b"second");
-    store.regions.change(NEAR, |now| {
-        now.term += 2;
-        now.max_ts_synced = false;
-    });
+    store.reelect();
+    store.regions.change(NEAR, |now| now.max_ts_synced = false);
     let third = store.start(put(&store, b"third"));
     let ts = store.run(timestamps(1)).unwrap();
     store.run(store.storage.leader_elected(ts)).unwrap();

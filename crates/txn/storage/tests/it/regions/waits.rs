@@ -50,7 +50,7 @@ fn a_command_does_not_wait_for_its_snapshot_beyond_its_deadline() {
 #[test]
 fn request_after_a_step_down_does_not_wait_for_pending_writes() {
     let store = Store::new(1);
-    store.regions.change(NEAR, |now| now.writes = Writes::Stuck);
+    store.set_writes(Writes::Stuck);
     let ctx = || Store::<ApiV1>::context(NEAR);
     let put = || {
         let pair = (b"k".to_vec(), b"v".to_vec());
@@ -63,7 +63,7 @@ fn request_after_a_step_down_does_not_wait_for_pending_writes() {
         store.storage.sched_txn_command(write, tracker())
     };
     let mut before = (store.start(put()), store.start(write(10)));
-    store.regions.change(NEAR, |now| now.is_led = false);
+    store.regions.depose(NEAR, None);
     let locking = command::<_, AcquirePessimisticLock>(lock(ctx(), 12, b"k"));
     let locking = store.storage.sched_txn_command(locking, tracker());
     let after = [

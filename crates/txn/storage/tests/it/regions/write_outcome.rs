@@ -25,15 +25,11 @@ fn assert_poisoned(store: &Store, key: &[u8]) {
 #[test]
 fn write_with_an_unknown_outcome_keeps_its_latches() {
     let store = Store::new(1);
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Lost(0));
+    store.set_writes(Writes::Lost(0, Loss::Late));
     let mut req = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
     req.set_use_async_commit(true);
     assert!(is_undetermined(store.call(command::<_, Prewrite>(req))));
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Applied);
+    store.set_writes(Writes::Applied);
     // Its lock may come into force at any time: readers must go on seeing it.
     assert_eq!(store.storage.concurrency_manager().memory_lock_count(), 1);
     assert_poisoned(&store, b"k");
@@ -42,7 +38,7 @@ fn write_with_an_unknown_outcome_keeps_its_latches() {
 #[test]
 fn latch_waiters_of_a_lost_write_are_rejected() {
     let store = Store::new(1);
-    store.regions.change(NEAR, |now| now.writes = Writes::Stuck);
+    store.set_writes(Writes::Stuck);
     let lost = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
     let lost = store
         .storage
@@ -55,13 +51,9 @@ fn latch_waiters_of_a_lost_write_are_rejected() {
             store.start(store.storage.sched_txn_command(next, tracker()))
         })
         .collect();
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Lost(0));
+    store.set_writes(Writes::Lost(0, Loss::Unheard));
     assert!(is_undetermined(store.run(lost)));
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Applied);
+    store.set_writes(Writes::Applied);
     for next in waiting {
         assert!(region_error(store.run(next)).has_server_is_busy());
     }
@@ -71,9 +63,7 @@ fn latch_waiters_of_a_lost_write_are_rejected() {
 #[test]
 fn a_blind_write_keeps_its_keys_too() {
     let store = Store::new(1);
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Lost(0));
+    store.set_writes(Writes::Lost(0, Loss::Unheard));
     let (ctx, pair) = (
         Store::<ApiV1>::context(NEAR),
         (b"r".to_vec(), b"v".to_vec()),
@@ -82,9 +72,7 @@ fn a_blind_write_keeps_its_keys_too() {
         .storage
         .raw_put(ctx, String::new(), pair, 0, tracker());
     assert!(is_undetermined(store.run(put)));
-    store
-        .regions
-        .change(NEAR, |now| now.writes = Writes::Applied);
+    store.set_writes(Writes::Applied);
     let swap = store.start(store.swap(Store::<ApiV1>::context(NEAR), b"r"));
     let rejected = swap.now_or_never().expect("it waits in vain");
     assert!(region_error(rejected).has_server_is_busy());
@@ -99,7 +87,7 @@ fn a_task_that_vanishes_behind_its_write_keeps_its_keys() {
             true => store.storage.clone().in_pool(),
             false => store.storage.clone(),
         };
-        store.regions.change(NEAR, |now| now.writes = Writes::Stuck);
+        store.set_writes(Writes::Stuck);
         let lost = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
         let lost = storage.sched_txn_command(command::<_, Prewrite>(lost), tracker());
         let mut lost = Box::pin(lost);
@@ -111,9 +99,7 @@ fn a_task_that_vanishes_behind_its_write_keeps_its_keys() {
         } else {
             drop(lost);
         }
-        store
-            .regions
-            .change(NEAR, |now| now.writes = Writes::Applied);
+        store.set_writes(Writes::Applied);
         assert_eq!(store.storage.scheduler().latches_in_use(), 1, "{in_pool}");
         let next = prewrite(Store::<ApiV1>::context(NEAR), 11, b"k");
         let next = store
@@ -151,18 +137,15 @@ fn early_response_stays_valid_if_the_write_result_is_lost() {
             true => store.storage.clone().in_pool(),
             false => store.storage.clone(),
         };
-        store
-            .regions
-            .change(NEAR, |now| now.writes = Writes::Committed);
+        store.set_writes(Writes::Committed);
         let mut req = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
         req.set_use_async_commit(true);
         let response = storage.sched_txn_command(command::<_, Prewrite>(req), tracker());
         assert!(!store.run(response).unwrap().min_commit_ts.is_zero());
+        store.regions.lose_results(NEAR);
         store.stepper.run_until_stalled();
         assert_eq!(store.storage.concurrency_manager().memory_lock_count(), 1);
-        store
-            .regions
-            .change(NEAR, |now| now.writes = Writes::Applied);
+        store.set_writes(Writes::Applied);
         assert_poisoned(&store, b"k");
     }
 }
@@ -193,9 +176,7 @@ fn lock_with_an_unknown_outcome_wakes_no_waiter() {
         req.set_start_version(10);
         req.set_for_update_ts(10);
         req.mut_keys().push(b"k".to_vec());
-        store
-            .regions
-            .change(NEAR, |now| now.writes = Writes::Lost(1));
+        store.set_writes(Writes::Lost(1, Loss::Unheard));
         store.call(command::<_, PessimisticRollback>(req)).unwrap();
         let result = store.run(first);
         // A pipelined response was sent earlier: such a lock may be lost.
@@ -212,12 +193,10 @@ fn lock_with_an_unknown_outcome_wakes_no_waiter() {
 #[test]
 fn definitely_rejected_write_releases_its_latches() {
     let store = Store::new(1);
-    store.regions.change(NEAR, |now| now.writes = Writes::Stuck);
+    store.set_writes(Writes::Stuck);
     let swap = store.start(store.swap(Store::<ApiV1>::context(NEAR), b"r"));
-    store.regions.change(NEAR, |now| {
-        now.writes = Writes::Applied;
-        now.term += 1;
-    });
+    store.regions.elect(NEAR);
+    store.set_writes(Writes::Applied);
     assert!(region_error(store.run(swap)).has_stale_command());
     store.assert_idle();
     store
