@@ -9,8 +9,7 @@ use kvproto::kvrpcpb::{
     PrepareFlashbackToVersionResponse,
 };
 use lock_manager::LockManager;
-use storage::Storage;
-use storage::txn::commands::{Flashback, PrepareFlashback};
+use storage::{Flashback, PrepareFlashback, Storage};
 use tracker::TrackerHandle;
 
 use crate::txn::run;

@@ -16,12 +16,11 @@ use kvproto::kvrpcpb::{
 };
 use lock_manager::LockManager;
 use mvcc::ValueEntry;
-use storage::txn::command::TxnCommand;
-use storage::txn::commands::{
-    BatchRollback, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit, Prewrite,
-    ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
+use storage::{
+    BatchRollback, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit, GetCommand,
+    Prewrite, ResolveLock, ScanOptions, SecondaryLocksStatus, Storage, TxnCommand, TxnHeartBeat,
+    TxnStatus,
 };
-use storage::{GetCommand, ScanOptions, Storage};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 

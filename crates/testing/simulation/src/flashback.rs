@@ -4,8 +4,7 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb::{Context, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
-use storage::Error;
-use storage::txn::commands::{Flashback, PrepareFlashback};
+use storage::{Error, Flashback, PrepareFlashback};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 

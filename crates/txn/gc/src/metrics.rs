@@ -11,7 +11,7 @@ use txn_types::TimeStamp;
 use crate::pass::Totals;
 
 /// The safe point published to readers, as a timestamp like in TiKV.
-pub static SAFE_POINT: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static SAFE_POINT: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_gcworker_autogc_safe_point",
         "GC safe point as a TSO timestamp; divide by 2^18 for milliseconds since the Unix epoch"
@@ -20,7 +20,7 @@ pub static SAFE_POINT: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// The safe point of the last completed full pass.
-pub static COLLECTED: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static COLLECTED: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_gc_collected_safe_point",
         "Safe point of the last completed full GC pass, in milliseconds since the Unix epoch"
@@ -29,7 +29,7 @@ pub static COLLECTED: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// The oldest obsolete version that the last pass had to keep.
-pub static OLDEST_GARBAGE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+pub(crate) static OLDEST_GARBAGE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
         "tikv_gc_oldest_garbage_timestamp",
         "Time at which the oldest version that only historical reads need was replaced, in milliseconds since the Unix \
@@ -40,7 +40,7 @@ pub static OLDEST_GARBAGE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
 });
 
 /// Versions by GC result.
-pub static VERSIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+pub(crate) static VERSIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     register_int_counter_vec!(
         "tikv_gc_versions_total",
         "Versions that GC passes scanned, removed, or could not parse",
@@ -50,7 +50,7 @@ pub static VERSIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 
 /// Failed GC passes.
-pub static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
+pub(crate) static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
     register_int_counter!(
         "tikv_gc_failures_total",
         "GC passes that failed with an engine error"
@@ -59,7 +59,7 @@ pub static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
 });
 
 /// Records the work of one step.
-pub fn step(before: &Totals, after: &Totals) {
+pub(crate) fn step(before: &Totals, after: &Totals) {
     let counts = [
         ("met", after.versions - before.versions),
         ("removed", after.removed - before.removed),
@@ -71,7 +71,7 @@ pub fn step(before: &Totals, after: &Totals) {
 }
 
 /// Records the timestamp at which the next version in `region` becomes garbage.
-pub fn oldest_garbage(region: u64, next_due: TimeStamp) {
+pub(crate) fn oldest_garbage(region: u64, next_due: TimeStamp) {
     let millis = if next_due.is_max() {
         0
     } else {

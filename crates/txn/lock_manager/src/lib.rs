@@ -8,8 +8,8 @@ mod wait_queue;
 
 pub use config::Config;
 pub use deadlock::{
-    Deadlock, DetectStream, Detector, DetectorLimits, DetectorPeers, Found, NotLeader, Role,
-    StreamEnd, WaitForGraph, wire_entry,
+    Deadlock, DetectStream, Detector, DetectorLimits, DetectorPeers, NotLeader, Role, StreamEnd,
+    wire_entry,
 };
 pub use wait_queue::{Effects, Holder, Wait, WaitLimits, WaitQueues, Waiter, WakeUpMode};
 

@@ -54,12 +54,6 @@ impl MvccTxn {
         self.write_size
     }
 
-    /// Returns the modifications so far.
-    #[must_use]
-    pub fn modifies(&self) -> &[Modify] {
-        &self.modifies
-    }
-
     /// Returns whether there are no modifications.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -190,7 +184,7 @@ mod tests {
     }
 
     fn size(txn: &MvccTxn) -> usize {
-        txn.modifies().iter().map(Modify::size).sum()
+        txn.modifies.iter().map(Modify::size).sum()
     }
 
     #[test]

@@ -20,7 +20,7 @@ mod own_thread;
 mod pipelined;
 mod range_budget;
 mod range_reads;
-pub mod raw;
+mod raw;
 mod read_index;
 mod read_pool;
 mod reads;
@@ -28,26 +28,27 @@ mod statistics;
 mod storage;
 mod stored_ranges;
 mod thread_metrics;
-pub mod txn;
+mod txn;
 
 pub use config::{ActionOnInvalidUpdate, Config, ConfigProblem, FlowControlConfig, MaxTsConfig};
 pub use error::{Error, Result};
 pub use flow_control::FlowControl;
 pub use get::{GetCommand, RawGetCommand};
 pub use get_runs::{Readiness, RunConsumer};
-pub use limits::Limits;
 pub use memory::{Delivery, MemoryQuota};
 pub use range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
-pub use range_reads::{Caching, RangeConsumer, RangeOptions, read_ranges_in_turns};
+pub use range_reads::{Caching, RangeOptions};
 pub use raw::{
     CasRequest, CasResult, CausalTs, Checksum, RawKvPair, RawScanRequest, TsoSource, expiry_filter,
 };
 pub use reads::{ScanOptions, ScanRows};
 pub use storage::Storage;
 pub use stored_ranges::destroyed_ranges;
-pub use txn::command::{TxnCommand, WriteCommand};
+pub use txn::command::TxnCommand;
 pub use txn::commands::{
     AcquirePessimisticLock, BatchRollback, CheckSecondaryLocks, CheckTxnStatus, Cleanup,
-    CleanupResult, Commit, Flush, KeyLocked, PessimisticLocked, PessimisticRollback, Prewrite,
-    PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
+    CleanupResult, Commit, Flashback, Flush, KeyLocked, PessimisticLocked, PessimisticRollback,
+    PrepareFlashback, Prewrite, PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat,
+    TxnStatus,
 };
+pub use txn::scheduler::Scheduler;

@@ -23,7 +23,7 @@ pub struct Limits {
 
 impl Limits {
     /// Creates the limits from `config`.
-    pub fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
             max_key_size: bytes(config.max_key_size).into(),
             max_write_size: bytes(config.max_write_size).into(),
@@ -40,37 +40,37 @@ impl Limits {
     }
 
     /// Returns the maximum bytes that one request may write.
-    pub fn max_write_size(&self) -> usize {
+    pub(crate) fn max_write_size(&self) -> usize {
         self.max_write_size.load(Ordering::Relaxed)
     }
 
     /// Returns the maximum bytes of one result.
-    pub fn max_read_size(&self) -> usize {
+    pub(crate) fn max_read_size(&self) -> usize {
         self.max_read_size.load(Ordering::Relaxed)
     }
 
     /// Checks the size of a transactional key that is to be written. The empty key is valid.
-    pub fn check_key(&self, key: &Key) -> Result<()> {
+    pub(crate) fn check_key(&self, key: &Key) -> Result<()> {
         self.check_size(key.as_encoded().len())
     }
 
     /// Checks the size of a bound of a transactional range deletion.
-    pub fn check_bound(&self, key: &Key) -> Result<()> {
+    pub(crate) fn check_bound(&self, key: &Key) -> Result<()> {
         self.check_size(key.as_encoded().len())
     }
 
     /// Checks the size of a raw key that is to be written.
-    pub fn check_raw_key(&self, key: &[u8]) -> Result<()> {
+    pub(crate) fn check_raw_key(&self, key: &[u8]) -> Result<()> {
         self.check_size(key.len())
     }
 
     /// Checks the size of a bound of a raw range deletion.
-    pub fn check_raw_bound(&self, key: &[u8]) -> Result<()> {
+    pub(crate) fn check_raw_bound(&self, key: &[u8]) -> Result<()> {
         self.check_size(key.len())
     }
 
     /// Checks the size of a value that is to be written.
-    pub fn check_value(&self, value: &[u8]) -> Result<()> {
+    pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
         let (size, limit) = (value.len(), self.max_write_size());
         if size > limit {
             return Err(Error::ValueTooLarge { size, limit });
@@ -79,7 +79,7 @@ impl Limits {
     }
 
     /// Checks the total size of `keys` locks, each of which stores a copy of `primary`.
-    pub fn check_locks(&self, primary: &[u8], keys: usize) -> Result<()> {
+    pub(crate) fn check_locks(&self, primary: &[u8], keys: usize) -> Result<()> {
         let (size, limit) = (primary.len().saturating_mul(keys), self.max_write_size());
         if size > limit {
             return Err(Error::WriteTooLarge { size, limit });

@@ -27,10 +27,6 @@ fn histogram(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
 }
 
 /// Requests by command.
-///
-/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
-pub static COMMAND_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| COMMANDS.shared.clone());
-
 pub(crate) static COMMANDS: LazyLock<ThreadCounters<1>> = LazyLock::new(|| {
     ThreadCounters::register(
         "tikv_storage_command_total",
@@ -40,7 +36,7 @@ pub(crate) static COMMANDS: LazyLock<ThreadCounters<1>> = LazyLock::new(|| {
 });
 
 /// Commands rejected because the scheduler or the read pool was busy.
-pub static TOO_BUSY_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
+pub(crate) static TOO_BUSY_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counter(
         "tikv_scheduler_too_busy_total",
         "Total number of commands rejected because the scheduler was busy.",
@@ -49,10 +45,6 @@ pub static TOO_BUSY_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 
 /// Stages that write commands passed: `snapshot`, `process`, `write`, `done`, `error`.
-///
-/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
-pub static STAGE_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| STAGES.shared.clone());
-
 pub(crate) static STAGES: LazyLock<ThreadCounters<2>> = LazyLock::new(|| {
     ThreadCounters::register(
         "tikv_scheduler_stage_total",
@@ -62,7 +54,7 @@ pub(crate) static STAGES: LazyLock<ThreadCounters<2>> = LazyLock::new(|| {
 });
 
 /// Bytes of write commands admitted and not finished.
-pub static WRITING_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static WRITING_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_scheduler_writing_bytes",
         "Bytes of pending write commands."
@@ -71,7 +63,7 @@ pub static WRITING_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// Write commands admitted and not finished.
-pub static CONTEXT_TOTAL: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static CONTEXT_TOTAL: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_scheduler_contex_total",
         "Number of pending write commands."
@@ -80,7 +72,7 @@ pub static CONTEXT_TOTAL: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// Seconds a command waited for its latches.
-pub static LATCH_WAIT: LazyLock<HistogramVec> = LazyLock::new(|| {
+pub(crate) static LATCH_WAIT: LazyLock<HistogramVec> = LazyLock::new(|| {
     histogram(
         "tikv_scheduler_latch_wait_duration_seconds",
         "Seconds a command waited for its latches.",
@@ -92,7 +84,7 @@ pub(crate) static LATCH_WAITS: LazyLock<ThreadHistograms> =
     LazyLock::new(|| ThreadHistograms::of(&LATCH_WAIT));
 
 /// Seconds from the admission of a command to its completion.
-pub static COMMAND_DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
+pub(crate) static COMMAND_DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
     histogram(
         "tikv_scheduler_command_duration_seconds",
         "Seconds from the admission of a command to its completion.",
@@ -104,10 +96,6 @@ pub(crate) static COMMAND_DURATIONS: LazyLock<ThreadHistograms> =
     LazyLock::new(|| ThreadHistograms::of(&COMMAND_DURATION));
 
 /// Entries touched while reading, by command, column family and operation.
-///
-/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
-pub static SCAN_DETAILS: LazyLock<IntCounterVec> = LazyLock::new(|| SCANNED.shared.clone());
-
 pub(crate) static SCANNED: LazyLock<ThreadCounters<3>> = LazyLock::new(|| {
     ThreadCounters::register(
         "tikv_scheduler_kv_scan_details",
@@ -117,7 +105,7 @@ pub(crate) static SCANNED: LazyLock<ThreadCounters<3>> = LazyLock::new(|| {
 });
 
 /// Seconds that throttled writes were delayed. Writes without a delay are not recorded.
-pub static THROTTLE_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
+pub(crate) static THROTTLE_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
     register_histogram!(
         "tikv_scheduler_throttle_duration_seconds",
         "Seconds that flow control delayed a write.",
@@ -127,7 +115,7 @@ pub static THROTTLE_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
 });
 
 /// 1 for the column family that causes write throttling.
-pub static THROTTLE_CF: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+pub(crate) static THROTTLE_CF: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
         "tikv_scheduler_throttle_cf",
         "Whether this column family causes write throttling.",
@@ -138,7 +126,7 @@ pub static THROTTLE_CF: LazyLock<IntGaugeVec> = LazyLock::new(|| {
 
 /// Flow control actions: `memtable`, `l0`, `pending_compaction_bytes` or `stall` when throttling
 /// starts for that cause, and one more type that counts rejected writes.
-pub static THROTTLE_ACTION_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
+pub(crate) static THROTTLE_ACTION_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counter(
         "tikv_scheduler_throttle_action_total",
         "Total number of flow control actions: throttling started, or a write rejected.",
@@ -147,7 +135,7 @@ pub static THROTTLE_ACTION_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 
 /// The write limit in bytes per second; 0 while writes are not throttled.
-pub static THROTTLE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static THROTTLE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_scheduler_throttle_flow",
         "Write limit of flow control in bytes per second; 0 while writes are not throttled."
@@ -156,7 +144,7 @@ pub static THROTTLE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// The recent write rate in bytes per second, as measured by flow control.
-pub static WRITE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static WRITE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_scheduler_write_flow",
         "Recent write rate in bytes per second, as measured by flow control."
@@ -165,7 +153,7 @@ pub static WRITE_FLOW: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// Waiting lock requests (`waiters`), and keys with a waiter or an expected retry (`keys`).
-pub static LOCK_WAITS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+pub(crate) static LOCK_WAITS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
         "tikv_lock_wait_queue_entries_gauge_vec",
         "Number of waiting pessimistic lock requests, and of the keys that they wait for.",
@@ -175,7 +163,7 @@ pub static LOCK_WAITS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
 });
 
 /// Memory used by waiting lock requests.
-pub static LOCK_WAIT_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
+pub(crate) static LOCK_WAIT_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_lock_wait_queue_bytes",
         "Bytes of memory used by waiting pessimistic lock requests."
@@ -184,7 +172,7 @@ pub static LOCK_WAIT_BYTES: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// Seconds that lock requests waited, whatever ended the wait.
-pub static LOCK_WAIT_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
+pub(crate) static LOCK_WAIT_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
     register_histogram!(
         "tikv_lock_manager_waiter_lifetime_duration",
         "Seconds a lock request waited in its queue.",
@@ -195,7 +183,7 @@ pub static LOCK_WAIT_DURATION: LazyLock<Histogram> = LazyLock::new(|| {
 
 /// Ended lock waits: `retry`, `resume`, `timeout`, `deadlock`, `leader_left`; and `no_room` for
 /// requests that found the wait queues full.
-pub static LOCK_WAIT_ENDS_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
+pub(crate) static LOCK_WAIT_ENDS_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counter(
         "tikv_lock_wait_ends_total",
         "Total number of ended lock waits, by reason.",
@@ -204,7 +192,7 @@ pub static LOCK_WAIT_ENDS_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 
 /// Attempts to keep pessimistic locks in memory: `success`, or `full` if they had to be written.
-pub static IN_MEMORY_LOCKS_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
+pub(crate) static IN_MEMORY_LOCKS_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counter(
         "tikv_in_memory_pessimistic_locking",
         "Total number of attempts to keep pessimistic locks in memory, by result.",

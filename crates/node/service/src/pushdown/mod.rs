@@ -14,7 +14,7 @@ use kv::Engine;
 use kvproto::coprocessor::{self as pb, Request, Response, StoreBatchTask, StoreBatchTaskResponse};
 use kvproto::kvrpcpb::{APIVersion, Context, ExecDetailsV2};
 use lock_manager::LockManager;
-use storage::{Storage, read_ranges_in_turns};
+use storage::Storage;
 use tipb::Bytes;
 use tracker::TrackerHandle;
 use txn_types::{KeyRange, TimeStamp};
@@ -114,8 +114,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Reads<'_, E, L, F> {
             start: range.start,
             end: range.end,
         });
-        let read = read_ranges_in_turns(
-            self.storage,
+        let read = self.storage.read_ranges(
             ctx,
             ranges.collect(),
             self.start_ts,

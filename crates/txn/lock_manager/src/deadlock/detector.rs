@@ -188,7 +188,8 @@ impl Detector {
     }
 
     /// Returns the bytes of the wait-for graph.
-    pub fn graph_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(super) fn graph_bytes(&self) -> usize {
         self.inner.state.lock().graph.bytes()
     }
 

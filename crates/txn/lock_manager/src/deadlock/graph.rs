@@ -71,7 +71,7 @@ impl Edge {
 
 /// The result of reporting a wait.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Found {
+pub(crate) enum Found {
     /// The wait closes this cycle, and was not stored.
     Deadlock(Box<Deadlock>),
     /// The wait closes no cycle, and was stored.
@@ -92,7 +92,7 @@ impl Deadlock {
 
 /// The wait-for graph of a cluster.
 #[derive(Debug)]
-pub struct WaitForGraph {
+pub(crate) struct WaitForGraph {
     edges: TxnMap<BTreeMap<TimeStamp, Edge>>,
     ttl: Duration,
     bytes: usize,
@@ -105,7 +105,7 @@ pub struct WaitForGraph {
 impl WaitForGraph {
     /// Creates an empty graph whose edges expire after `ttl` and use at most `max_bytes`.
     #[must_use]
-    pub fn new(ttl: Duration, max_bytes: usize) -> Self {
+    pub(crate) fn new(ttl: Duration, max_bytes: usize) -> Self {
         WaitForGraph {
             edges: TxnMap::default(),
             ttl,
@@ -117,19 +117,20 @@ impl WaitForGraph {
     }
 
     /// Sets the TTL of edges that are reported from now on, and the memory limit.
-    pub fn set_limits(&mut self, ttl: Duration, max_bytes: usize) {
+    pub(crate) fn set_limits(&mut self, ttl: Duration, max_bytes: usize) {
         self.ttl = ttl;
         self.max_bytes = max_bytes;
     }
 
     /// Returns the bytes of all edges.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Checks whether `wait`, reported at `now`, closes a cycle, and stores it if not.
-    pub fn detect(&mut self, now: Instant, wait: &WaitFor) -> Found {
+    pub(crate) fn detect(&mut self, now: Instant, wait: &WaitFor) -> Found {
         if let Some((deadlock_key_hash, wait_chain)) = self.cycle(now, wait) {
             return Found::Deadlock(Box::new(Deadlock {
                 wait: wait.clone(),
@@ -145,7 +146,7 @@ impl WaitForGraph {
     }
 
     /// Removes one wait that has ended.
-    pub fn clean_up_wait_for(&mut self, txn: TimeStamp, holder: TimeStamp, key_hash: u64) {
+    pub(crate) fn clean_up_wait_for(&mut self, txn: TimeStamp, holder: TimeStamp, key_hash: u64) {
         let Some(edges) = self.edges.get_mut(&txn) else {
             return;
         };
@@ -165,14 +166,14 @@ impl WaitForGraph {
     }
 
     /// Removes all waits of `txn`.
-    pub fn clean_up(&mut self, txn: TimeStamp) {
+    pub(crate) fn clean_up(&mut self, txn: TimeStamp) {
         if let Some(edges) = self.edges.remove(&txn) {
             self.bytes -= edges.values().map(Edge::bytes).sum::<usize>();
         }
     }
 
     /// Removes all waits.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.edges = TxnMap::default();
         self.bytes = 0;
         self.sweep_at = SWEEP_BYTES_MIN;
@@ -181,7 +182,7 @@ impl WaitForGraph {
 
     /// Returns every stored wait, ordered by transaction.
     #[must_use]
-    pub fn waits(&self) -> Vec<WaitFor> {
+    pub(crate) fn waits(&self) -> Vec<WaitFor> {
         let mut txns: Vec<_> = self.edges.keys().copied().collect();
         txns.sort_unstable();
         let mut waits = Vec::new();

@@ -1,7 +1,7 @@
 //! Distributed deadlock detection: finds cycles of waiting transactions across all stores.
 //!
 //! The detector leader is the store that leads the region with the empty key. It keeps the
-//! [`WaitForGraph`], and the other stores send it their waits ([`follower`]). [`Detector`]
+//! [`graph::WaitForGraph`], and the other stores send it their waits ([`follower`]). [`Detector`]
 //! implements both roles.
 //! Must never: make a request wait for the detector, or fail because of it. Without a detector,
 //! deadlocked requests time out.
@@ -16,7 +16,6 @@ mod tests;
 
 pub use detector::{Detector, DetectorLimits, NotLeader, Role};
 pub use follower::{DetectStream, DetectorPeers, StreamEnd};
-pub use graph::{Found, WaitForGraph};
 
 use kvproto_core::deadlock::{
     DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntry as WireEntry,

@@ -11,6 +11,7 @@ use kvproto_core::deadlock::DeadlockRequest;
 use parking_lot::Mutex;
 use runtime::{Instant, Stepper, VirtualClock};
 
+use super::graph::{Found, WaitForGraph};
 use super::*;
 use crate::{DeadlockListener, LockManager, WaitFor, key_hash};
 

@@ -35,7 +35,7 @@ impl Holder {
 
     /// Returns the transactions that hold the lock: several if it is shared.
     #[must_use]
-    pub fn owners(&self) -> &[TimeStamp] {
+    pub(super) fn owners(&self) -> &[TimeStamp] {
         match &self.owners {
             Owners::One(owner) => std::slice::from_ref(owner),
             Owners::Many(owners) => owners,

@@ -134,12 +134,6 @@ impl<S: Snapshot> SnapshotReader<S> {
         }
     }
 
-    /// Returns whether `key` has a value at `ts`, ignoring locks.
-    pub fn key_exists(&mut self, key: &Key, ts: TimeStamp) -> Result<bool> {
-        let version = self.get_write(key, ts)?;
-        Ok(version.is_some_and(|(_, write)| write.write_type == WriteType::Put))
-    }
-
     /// Returns the value of a Put record of `key`, from the default column family if it is long.
     pub fn load_data(&mut self, key: &Key, put: Write) -> Result<Value> {
         assert_eq!(put.write_type, WriteType::Put, "only a Put has a value");

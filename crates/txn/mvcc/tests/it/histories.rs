@@ -161,10 +161,6 @@ fn check_reader<E: KvEngine>(store: &Store<E>, keys: &[KeyHistory], start: u64, 
             put.map(|record| record.value.clone()),
             "{key:?} {start} {ts}"
         );
-        assert_eq!(
-            reader.key_exists(&encoded, ts.into()).unwrap(),
-            put.is_some()
-        );
 
         let record = reader.get_txn_commit_record(&encoded).unwrap();
         let own = key.own_record(start);

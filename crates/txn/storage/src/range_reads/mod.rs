@@ -5,8 +5,6 @@ pub(crate) mod turns;
 
 use std::future::Future;
 use std::num::NonZeroU64;
-use std::ops::ControlFlow;
-use std::task::{self, Poll};
 
 use api_version::{CommandKind, KvFormat, check_api_version_ranges};
 use concurrency_manager::KeySpan;
@@ -15,7 +13,7 @@ use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{Direction, IsolationLevel, RangesScanner, ReadView, ScanRange};
 use tracker::TrackerHandle;
-use turns::{OneTurnPerBatch, Rows, TurnConsumer, Turns};
+use turns::{Rows, TurnConsumer, Turns};
 use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::limits::request_bytes;
@@ -51,29 +49,6 @@ pub enum Caching {
     Allowed(NonZeroU64),
     /// The region still has the version of the cached result, so no row was read.
     Hit(NonZeroU64),
-}
-
-/// Takes the rows of [`Storage::read_ranges`] in batches, on a thread of the read pool.
-pub trait RangeConsumer: Send + 'static {
-    /// Its result.
-    type Output: Send + 'static;
-
-    /// Prepares for the rows. Returns `None` if it wants none.
-    fn begin(&mut self) -> Option<RangeOptions>;
-
-    /// Takes a row with its raw key. Returns whether the batch is full.
-    fn push(&mut self, key: &[u8], value: &[u8], commit_ts: Option<TimeStamp>) -> bool;
-
-    /// Processes a batch. Continues with the memory that it holds, or ends the read.
-    fn process(&mut self) -> ControlFlow<(), usize>;
-
-    /// Waits until it can take another batch.
-    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<()> {
-        Poll::Ready(())
-    }
-
-    /// Processes the last rows.
-    fn finish(self, caching: Caching) -> Self::Output;
 }
 
 /// Returns whether the end of a range is its start plus one, as a number of the same length.
@@ -123,7 +98,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///
     /// Fails with `KeyIsLocked` at the first lock that blocks the read, and with the other errors
     /// of [`Storage::scan`].
-    pub fn read_ranges<C: RangeConsumer>(
+    pub fn read_ranges<C: TurnConsumer>(
         &self,
         ctx: Context,
         ranges: Vec<KeyRange>,
@@ -132,9 +107,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         bytes: usize,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<C, E, L, F> {
-        let consumer = OneTurnPerBatch::new(consumer);
+        let range_sizes = ranges
+            .iter()
+            .map(|range| range.start.len() + range.end.len());
+        let ticket = self.admit_read(KIND, &ctx, ts, bytes + request_bytes(range_sizes));
 
-        read_ranges_in_turns(self, ctx, ranges, ts, consumer, bytes, tracker)
+        let read = self
+            .clone()
+            .feed_ranges(ctx, ranges, ts, consumer, tracker.clone());
+        self.spawn_read(ticket, &tracker, read)
     }
 
     /// Fails if a memory lock in one of the ranges blocks the read. They all lie in
@@ -237,25 +218,4 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         };
         turns.finish(consumer, caching).await
     }
-}
-
-/// Like [`Storage::read_ranges`], for a consumer that divides its work into turns.
-pub fn read_ranges_in_turns<E: Engine, L: LockManager, F: KvFormat, C: TurnConsumer>(
-    storage: &Storage<E, L, F>,
-    ctx: Context,
-    ranges: Vec<KeyRange>,
-    ts: TimeStamp,
-    consumer: C,
-    bytes: usize,
-    tracker: TrackerHandle,
-) -> impl Future<Output = Result<C::Output>> + Send + 'static + use<C, E, L, F> {
-    let range_sizes = ranges
-        .iter()
-        .map(|range| range.start.len() + range.end.len());
-    let ticket = storage.admit_read(KIND, &ctx, ts, bytes + request_bytes(range_sizes));
-
-    let read = storage
-        .clone()
-        .feed_ranges(ctx, ranges, ts, consumer, tracker.clone());
-    storage.spawn_read(ticket, &tracker, read)
 }

@@ -17,7 +17,7 @@ use runtime::{Clock, Instant};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
-use super::{Caching, RangeConsumer, RangeOptions};
+use super::{Caching, RangeOptions};
 use crate::own_thread::{Length, OwnThreads, SHORT_WORK_MAX};
 use crate::range_budget::RangeBudget;
 use crate::reads::yield_now;
@@ -61,7 +61,8 @@ pub struct PlanCost {
     pub decoded_bytes: usize,
 }
 
-/// Like [`RangeConsumer`], but it may take several turns for a batch.
+/// Takes the rows of [`Storage::read_ranges`](crate::Storage::read_ranges) in batches, and works on
+/// each batch in one or more turns.
 pub trait TurnConsumer: Send + 'static {
     /// Its result.
     type Output: Send + 'static;
@@ -71,10 +72,10 @@ pub trait TurnConsumer: Send + 'static {
         None
     }
 
-    /// See [`RangeConsumer::begin`].
+    /// Prepares for the rows. Returns `None` if it wants none.
     fn begin(&mut self) -> Option<RangeOptions>;
 
-    /// See [`RangeConsumer::push`].
+    /// Takes a row with its raw key. Returns whether the batch is full.
     fn push(&mut self, key: &[u8], value: &[u8], commit_ts: Option<TimeStamp>) -> bool;
 
     /// Learns that no row follows. Its next turns must lead to [`Next::Finish`].
@@ -86,71 +87,11 @@ pub trait TurnConsumer: Send + 'static {
     /// Returns the memory that it holds, and that its next turn may take.
     fn memory(&self) -> usize;
 
-    /// See [`RangeConsumer::poll_ready`].
+    /// Waits until it can take another batch.
     fn poll_ready(&mut self, cx: &mut task::Context<'_>) -> Poll<()>;
 
     /// Returns its result.
     fn finish(self, caching: Caching) -> Self::Output;
-}
-
-/// Makes a [`TurnConsumer`] of a [`RangeConsumer`].
-pub(super) struct OneTurnPerBatch<C> {
-    consumer: C,
-    memory: usize,
-    are_rows_over: bool,
-}
-
-impl<C> OneTurnPerBatch<C> {
-    pub(super) fn new(consumer: C) -> Self {
-        OneTurnPerBatch {
-            consumer,
-            memory: 0,
-            are_rows_over: false,
-        }
-    }
-}
-
-impl<C: RangeConsumer> TurnConsumer for OneTurnPerBatch<C> {
-    type Output = C::Output;
-
-    fn begin(&mut self) -> Option<RangeOptions> {
-        self.consumer.begin()
-    }
-
-    fn push(&mut self, key: &[u8], value: &[u8], commit_ts: Option<TimeStamp>) -> bool {
-        self.consumer.push(key, value, commit_ts)
-    }
-
-    fn end_rows(&mut self) {
-        self.are_rows_over = true;
-    }
-
-    fn run_turn(&mut self, _: Thread) -> Next {
-        // It processes the last rows when it finishes.
-        if self.are_rows_over {
-            return Next::Finish;
-        }
-
-        match self.consumer.process() {
-            ControlFlow::Continue(memory) => {
-                self.memory = memory;
-                Next::Rows
-            }
-            ControlFlow::Break(()) => Next::Finish,
-        }
-    }
-
-    fn memory(&self) -> usize {
-        self.memory
-    }
-
-    fn poll_ready(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
-        self.consumer.poll_ready(cx)
-    }
-
-    fn finish(self, caching: Caching) -> C::Output {
-        self.consumer.finish(caching)
-    }
 }
 
 /// The source of the rows.

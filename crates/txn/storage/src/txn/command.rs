@@ -24,17 +24,17 @@ use crate::{MemoryQuota, Result};
 /// The resources that a command may use besides its snapshot.
 pub struct WriteContext<'a> {
     /// Raises `max_ts` when the command reports the state at a timestamp.
-    pub concurrency_manager: &'a ConcurrencyManager,
+    pub(crate) concurrency_manager: &'a ConcurrencyManager,
     /// The clock for TTL expiry.
-    pub clock: &'a Clock,
+    pub(crate) clock: &'a Clock,
     /// Recently committed transactions.
-    pub txn_status: &'a TxnStatusCache,
+    pub(crate) txn_status: &'a TxnStatusCache,
     /// Receives the command's read statistics.
-    pub statistics: &'a mut Statistics,
+    pub(crate) statistics: &'a mut Statistics,
     /// The size limits, including that of the output.
-    pub limits: &'a Limits,
+    pub(crate) limits: &'a Limits,
     /// The quota that the output is charged to.
-    pub memory: &'a MemoryQuota,
+    pub(crate) memory: &'a MemoryQuota,
 }
 
 impl WriteContext<'_> {
@@ -58,25 +58,25 @@ pub enum Stamp {
 #[derive(Debug)]
 pub struct WriteResult<T> {
     /// The modifications, applied atomically; empty if nothing is to be written.
-    pub modifies: Vec<Modify>,
+    pub(crate) modifies: Vec<Modify>,
     /// The output, returned after the modifications are applied.
-    pub output: T,
+    pub(crate) output: T,
     /// Locks that the changes remove.
-    pub released: Vec<ReleasedLock>,
+    pub(crate) released: Vec<ReleasedLock>,
     /// The changes commit a transaction that wrote no locks before.
-    pub one_pc: bool,
+    pub(crate) one_pc: bool,
     /// Start and commit timestamps of transactions that are known to be committed once the changes
     /// are applied.
-    pub committed: Vec<(TimeStamp, TimeStamp)>,
+    pub(crate) committed: Vec<(TimeStamp, TimeStamp)>,
     /// Whether the output may be returned once the write is committed, before it is applied.
-    pub at_commit: bool,
+    pub(crate) at_commit: bool,
     /// The memory locks that readers must see until the modifications are applied.
-    pub memory_locks: Vec<LockGuard>,
+    pub(crate) memory_locks: Vec<LockGuard>,
 }
 
 impl<T> WriteResult<T> {
     /// Returns a result with `output` and no modifications.
-    pub fn unchanged(output: T) -> Self {
+    pub(crate) fn unchanged(output: T) -> Self {
         Self {
             modifies: Vec::new(),
             output,
@@ -89,7 +89,7 @@ impl<T> WriteResult<T> {
     }
 
     /// Returns a result with `output` and the modifications collected in `txn`.
-    pub fn from_txn(mut txn: MvccTxn, output: T) -> Self {
+    pub(crate) fn from_txn(mut txn: MvccTxn, output: T) -> Self {
         let released = txn.take_released();
         Self {
             modifies: txn.into_modifies(),
@@ -121,11 +121,11 @@ pub(crate) fn decide<S: Snapshot, T>(
 #[derive(Clone, Copy, Debug)]
 pub struct TxnTarget<'a> {
     /// The request context.
-    pub ctx: &'a Context,
+    pub(crate) ctx: &'a Context,
     /// The start timestamp of the transaction.
-    pub start_ts: TimeStamp,
+    pub(crate) start_ts: TimeStamp,
     /// The keys that the command may read and change.
-    pub keys: &'a [Key],
+    pub(crate) keys: &'a [Key],
 }
 
 /// A [`WriteCommand`] of one transaction over a list of keys, without values.
@@ -280,7 +280,7 @@ pub trait WriteCommand: Clone + Send + Sync + 'static {
     ) -> Result<WriteResult<Self::Output>>;
 }
 
-/// Anything that `Storage::sched_txn_command` runs: a [`WriteCommand`], or a series of them.
+/// Anything that `Storage::sched_txn_command` runs: a command that writes once, or a series.
 pub trait TxnCommand: Send + 'static {
     /// The output of the command.
     type Output: Send + 'static;

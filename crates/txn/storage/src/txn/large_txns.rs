@@ -26,7 +26,7 @@ const TXNS_MAX: usize = 10_000;
 
 /// The last broadcast status of a large transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LargeTxnStatus {
+pub(crate) enum LargeTxnStatus {
     /// It runs and will not commit below this timestamp.
     Ongoing(TimeStamp),
     /// It is committed at this timestamp; not all of its locks need be gone.
@@ -76,7 +76,7 @@ impl Txns {
 
 /// A bounded cache of the recently broadcast statuses of large transactions.
 #[derive(Debug)]
-pub struct LargeTxns {
+pub(crate) struct LargeTxns {
     txns: Mutex<Txns>,
     clock: Clock,
 }
@@ -92,7 +92,7 @@ impl LargeTxns {
 
     /// Records a broadcast message. An invalid one is ignored, since the client would not check for
     /// an error.
-    pub fn record_message(&self, status: &kvrpcpb::TxnStatus) {
+    pub(crate) fn record_message(&self, status: &kvrpcpb::TxnStatus) {
         let start_ts = TimeStamp::from(status.get_start_ts());
         let commit_ts = TimeStamp::from(status.get_commit_ts());
         let min_commit_ts = TimeStamp::from(status.get_min_commit_ts());
@@ -111,7 +111,7 @@ impl LargeTxns {
     }
 
     /// Records the status of the transaction `start_ts`.
-    pub fn record(&self, start_ts: TimeStamp, status: LargeTxnStatus) {
+    pub(crate) fn record(&self, start_ts: TimeStamp, status: LargeTxnStatus) {
         let now = self.clock.now();
         let mut txns = self.txns.lock();
         let status = match txns.forget(start_ts) {
@@ -126,12 +126,12 @@ impl LargeTxns {
     }
 
     /// Removes a transaction whose client reports that all its locks are resolved.
-    pub fn forget(&self, start_ts: TimeStamp) {
+    pub(crate) fn forget(&self, start_ts: TimeStamp) {
         self.txns.lock().forget(start_ts);
     }
 
     /// Returns the recorded status of a transaction. `None` implies nothing about it.
-    pub fn status(&self, start_ts: TimeStamp) -> Option<LargeTxnStatus> {
+    pub(crate) fn status(&self, start_ts: TimeStamp) -> Option<LargeTxnStatus> {
         let now = self.clock.now();
         let mut txns = self.txns.lock();
         txns.drop_old(now, TXNS_MAX);

@@ -53,7 +53,7 @@ type Shard<W> = Mutex<HashMap<u64, Queue<W>, BuildHasherDefault<DefaultHasher>>>
 
 /// The latches that one command needs, and its progress in acquiring them.
 #[derive(Debug)]
-pub struct LatchSet {
+pub(crate) struct LatchSet {
     /// Ascending, without duplicates.
     slots: Vec<u64>,
     /// `slots[..owned]` are owned. When smaller than `slots.len()` after an `acquire`, the command
@@ -67,32 +67,27 @@ pub struct LatchSet {
 
 impl LatchSet {
     /// Returns whether every latch is held.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.owned == self.slots.len()
     }
 
     /// Returns whether the last `acquire` met a poisoned latch, which will never be released. No
     /// token was queued for it.
-    pub fn is_poisoned(&self) -> bool {
+    pub(crate) fn is_poisoned(&self) -> bool {
         self.poisoned
-    }
-
-    /// Returns the number of distinct latches in the set.
-    pub fn slot_count(&self) -> usize {
-        self.slots.len()
     }
 }
 
 /// The latches of a store.
 #[derive(Debug)]
-pub struct Latches<W> {
+pub(crate) struct Latches<W> {
     /// A power of two.
     shards: Box<[Shard<W>]>,
 }
 
 impl<W> Latches<W> {
     /// Creates a latch table with `shards` shards, rounded up to a power of two and at most 256.
-    pub fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         let shards = shards.clamp(1, SHARDS_MAX).next_power_of_two();
         Self {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
@@ -100,7 +95,7 @@ impl<W> Latches<W> {
     }
 
     /// Returns the latch set for `keys`: hashed, sorted and deduplicated.
-    pub fn set_for<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> LatchSet {
+    pub(crate) fn set_for<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> LatchSet {
         let mut slots: Vec<u64> = keys.into_iter().map(hash).collect();
         slots.sort_unstable();
         slots.dedup();
@@ -115,7 +110,12 @@ impl<W> Latches<W> {
     /// Acquires as many of the remaining latches as possible for command `id`, and returns whether
     /// it holds all of them. Otherwise the command waits in one queue with a token from `token`,
     /// and calls again once a `release` has returned that token. A spurious call is harmless.
-    pub fn acquire(&self, set: &mut LatchSet, id: u64, mut token: impl FnMut() -> W) -> bool {
+    pub(crate) fn acquire(
+        &self,
+        set: &mut LatchSet,
+        id: u64,
+        mut token: impl FnMut() -> W,
+    ) -> bool {
         while let Some(&slot) = set.slots.get(set.owned) {
             let mut shard = self.shard(slot).lock();
             match shard.get_mut(&slot) {
@@ -146,7 +146,7 @@ impl<W> Latches<W> {
 
     /// Gives up everything that command `id` holds or waits for, and returns the tokens of the new
     /// owners.
-    pub fn release(&self, set: &mut LatchSet, id: u64) -> Vec<W> {
+    pub(crate) fn release(&self, set: &mut LatchSet, id: u64) -> Vec<W> {
         let mut woken = Vec::new();
         let entered = (set.owned + 1).min(set.slots.len());
         for &slot in &set.slots[..entered] {
@@ -179,7 +179,7 @@ impl<W> Latches<W> {
 
     /// Poisons all latches of command `id`, so that they stay held until the process exits. Returns
     /// the tokens of their waiters.
-    pub fn poison(&self, set: &mut LatchSet, id: u64) -> Vec<W> {
+    pub(crate) fn poison(&self, set: &mut LatchSet, id: u64) -> Vec<W> {
         assert!(set.is_complete(), "poisoned an incomplete latch set");
         let mut poisoned = Vec::new();
         for slot in set.slots.drain(..) {
@@ -196,7 +196,13 @@ impl<W> Latches<W> {
 
     /// Transfers the latch of `key` from the complete `set` of command `id` to command `to`.
     /// Returns `None` if it is not in the set, for example because it was already transferred.
-    pub fn split_off(&self, set: &mut LatchSet, id: u64, key: &[u8], to: u64) -> Option<LatchSet> {
+    pub(crate) fn split_off(
+        &self,
+        set: &mut LatchSet,
+        id: u64,
+        key: &[u8],
+        to: u64,
+    ) -> Option<LatchSet> {
         assert!(set.is_complete(), "split an incomplete latch set");
         let slot = hash(key);
         let at = set.slots.binary_search(&slot).ok()?;
@@ -215,12 +221,12 @@ impl<W> Latches<W> {
     }
 
     /// Returns whether the latch of `key` is in `set`.
-    pub fn covers(&self, set: &LatchSet, key: &[u8]) -> bool {
+    pub(crate) fn covers(&self, set: &LatchSet, key: &[u8]) -> bool {
         set.slots.binary_search(&hash(key)).is_ok()
     }
 
     /// Returns the number of slots that are currently owned.
-    pub fn slots_in_use(&self) -> usize {
+    pub(crate) fn slots_in_use(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
@@ -268,7 +274,7 @@ mod tests {
     fn keys_are_sorted_and_deduplicated() {
         let latches: Latches<u64> = Latches::new(1000);
         let set = latches.set_for([b"b".as_slice(), b"a", b"b", b"a"]);
-        assert_eq!(set.slot_count(), 2);
+        assert_eq!(set.slots.len(), 2);
         assert!(set.slots.is_sorted());
     }
 
@@ -284,7 +290,7 @@ mod tests {
             for command in 0..50 {
                 let keys = keys(command);
                 let mut set = latches.set_for(keys.iter().map(Vec::as_slice));
-                assert_eq!(set.slot_count(), 1000);
+                assert_eq!(set.slots.len(), 1000);
                 assert!(acquire(&latches, &mut set, command.into()), "{command}");
                 sets.push(set);
             }

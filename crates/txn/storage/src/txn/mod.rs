@@ -3,22 +3,22 @@
 //! Must never: know how a write is replicated, or depend on gRPC.
 
 mod acquire;
-pub mod actions;
+pub(crate) mod actions;
 mod admission;
-pub mod command;
-pub mod commands;
+pub(crate) mod command;
+pub(crate) mod commands;
 mod confirmation;
 mod early_response;
 mod execute;
 mod inline_task;
-pub mod large_txns;
-pub mod latch;
+pub(crate) mod large_txns;
+pub(crate) mod latch;
 mod latch_guard;
 pub(crate) mod leader_view;
 mod lock_waits;
 mod max_ts_sync;
 pub(crate) mod range_deletions;
-pub mod scheduler;
+pub(crate) mod scheduler;
 mod stages;
-pub mod status_cache;
+pub(crate) mod status_cache;
 mod wake;

@@ -116,26 +116,26 @@ impl<E, L> Clone for Scheduler<E, L> {
 }
 
 /// The dependencies of a [`Scheduler`].
-pub struct SchedulerParts<E, L> {
+pub(crate) struct SchedulerParts<E, L> {
     /// Provides snapshots and applies writes.
-    pub engine: E,
+    pub(crate) engine: E,
     /// Receives lock waits for deadlock detection.
-    pub lock_manager: L,
+    pub(crate) lock_manager: L,
     /// Holds the store's `max_ts` and memory locks.
-    pub concurrency_manager: ConcurrencyManager,
+    pub(crate) concurrency_manager: ConcurrencyManager,
     /// The thread pool for commands.
-    pub pool: Pool,
+    pub(crate) pool: Pool,
     /// Provides the clock, the timers and the task spawner.
-    pub runtime: Runtime,
+    pub(crate) runtime: Runtime,
     /// The memory quota for in-flight requests.
-    pub memory: MemoryQuota,
+    pub(crate) memory: MemoryQuota,
     /// Throttles writes while flushes or compactions are behind.
-    pub flow: FlowControl,
+    pub(crate) flow: FlowControl,
 }
 
 impl<E: Engine, L: LockManager> Scheduler<E, L> {
     /// Creates a scheduler from `parts` and a validated `config`.
-    pub fn new(parts: SchedulerParts<E, L>, config: &Config) -> Self {
+    pub(crate) fn new(parts: SchedulerParts<E, L>, config: &Config) -> Self {
         let Runtime {
             clock,
             timer,
@@ -257,7 +257,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     /// Runs a write command and returns its output. The errors are those of
     /// [`Storage::sched_txn_command`](crate::Storage::sched_txn_command), which also checks the API
     /// version.
-    pub fn run<C: WriteCommand>(
+    pub(crate) fn run<C: WriteCommand>(
         &self,
         command: C,
         tracker: TrackerHandle,

@@ -47,7 +47,7 @@ impl Shard {
 
 /// The start and commit timestamps of transactions that recently committed on this store.
 #[derive(Debug)]
-pub struct TxnStatusCache {
+pub(crate) struct TxnStatusCache {
     shards: Box<[Mutex<Shard>]>,
     clock: Clock,
 }
@@ -78,7 +78,7 @@ impl TxnStatusCache {
     }
 
     /// Returns the commit timestamp of the transaction, if it is cached.
-    pub fn committed(&self, start_ts: TimeStamp) -> Option<TimeStamp> {
+    pub(crate) fn committed(&self, start_ts: TimeStamp) -> Option<TimeStamp> {
         let now = self.clock.now();
         let mut shard = self.shard(start_ts).lock();
         if !shard.committed.contains_key(&start_ts) {

@@ -23,8 +23,10 @@ use kvproto_core::kvrpcpb::{
 };
 use lock_manager::Detector;
 use runtime::Rng;
-use storage::txn::commands::{Flashback, PrepareFlashback};
-use storage::{AcquirePessimisticLock, Commit, Error, Prewrite, ScanOptions, Storage};
+use storage::{
+    AcquirePessimisticLock, Commit, Error, Flashback, PrepareFlashback, Prewrite, ScanOptions,
+    Storage,
+};
 use test_tools::tier;
 use txn_types::{Key, TimeStamp};
 

@@ -20,25 +20,25 @@ use super::{current_lock, raw_key};
 
 /// The parameters shared by all keys of a lock request.
 #[derive(Clone, Debug)]
-pub struct LockProps<'a> {
+pub(crate) struct LockProps<'a> {
     /// The start timestamp of the transaction.
-    pub start_ts: TimeStamp,
+    pub(crate) start_ts: TimeStamp,
     /// Its primary key, raw.
-    pub primary: &'a [u8],
+    pub(crate) primary: &'a [u8],
     /// The TTL of the lock in milliseconds.
-    pub ttl: u64,
+    pub(crate) ttl: u64,
     /// The read timestamp of the statement.
-    pub for_update_ts: TimeStamp,
+    pub(crate) for_update_ts: TimeStamp,
     /// The transaction will not commit below this.
-    pub min_commit_ts: TimeStamp,
+    pub(crate) min_commit_ts: TimeStamp,
     /// The client wants the value.
-    pub need_value: bool,
+    pub(crate) need_value: bool,
     /// The client wants to know whether there is a value.
-    pub need_existence: bool,
+    pub(crate) need_existence: bool,
     /// A key without a value is not locked.
-    pub lock_only_if_exists: bool,
+    pub(crate) lock_only_if_exists: bool,
     /// Lock the key even if it has a newer version.
-    pub allow_conflict: bool,
+    pub(crate) allow_conflict: bool,
 }
 
 /// The result of a lock request for one key.
@@ -71,7 +71,7 @@ impl KeyLocked {
 
 /// The action to take for one key.
 #[derive(Debug)]
-pub enum Acquired {
+pub(crate) enum Acquired {
     /// Write this lock.
     Lock(Lock, KeyLocked),
     /// No change: the key is already locked by the transaction, or is not to be locked.
@@ -86,7 +86,7 @@ pub enum Acquired {
 }
 
 /// Determines whether and how `key` can be locked exclusively.
-pub fn acquire_exclusive<S: Snapshot>(
+pub(crate) fn acquire_exclusive<S: Snapshot>(
     txn: &MvccTxn,
     reader: &mut SnapshotReader<S>,
     props: &LockProps<'_>,
@@ -113,7 +113,7 @@ pub fn acquire_exclusive<S: Snapshot>(
 }
 
 /// Determines whether `key` can get a shared lock, and if so adds it to `txn`.
-pub fn acquire_shared<S: Snapshot>(
+pub(crate) fn acquire_shared<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     props: &LockProps<'_>,

@@ -14,7 +14,7 @@ use super::raw_key;
 
 /// How thoroughly assertions are checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AssertionLevel {
+pub(crate) enum AssertionLevel {
     /// None: they are not checked.
     #[default]
     Off,
@@ -37,7 +37,7 @@ impl From<kvproto_core::kvrpcpb::AssertionLevel> for AssertionLevel {
 
 /// The result of the conflict check of a key.
 #[derive(Debug)]
-pub enum Known {
+pub(crate) enum Known {
     /// The check ran, and this is the newest write record.
     Newest(NewestWrite),
     /// The check was skipped.

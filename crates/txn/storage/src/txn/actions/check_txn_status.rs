@@ -15,20 +15,20 @@ use super::rollback::{
 
 /// The parameters of a transaction status check.
 #[derive(Clone, Copy, Debug)]
-pub struct StatusQuery {
+pub(crate) struct StatusQuery {
     /// The start timestamp of the caller's transaction; zero if it has none, `u64::MAX` if it reads
     /// the latest version.
-    pub caller_start_ts: TimeStamp,
+    pub(crate) caller_start_ts: TimeStamp,
     /// The current timestamp from PD. Zero never expires a lock, `u64::MAX` always does.
-    pub current_ts: TimeStamp,
+    pub(crate) current_ts: TimeStamp,
     /// Treat an async-commit primary as an ordinary one.
-    pub force_sync_commit: bool,
+    pub(crate) force_sync_commit: bool,
     /// The lock that the caller met is pessimistic.
-    pub resolving_pessimistic_lock: bool,
+    pub(crate) resolving_pessimistic_lock: bool,
     /// The key must be the primary of the lock on it.
-    pub verify_is_primary: bool,
+    pub(crate) verify_is_primary: bool,
     /// The action to take if the key has neither a lock nor a record of the transaction.
-    pub missing_lock: MissingLockAction,
+    pub(crate) missing_lock: MissingLockAction,
 }
 
 /// The status of a transaction.
@@ -71,7 +71,7 @@ impl From<MissingLockStatus> for TxnStatus {
 
 /// Checks the status when the primary key has a lock of the transaction. This may roll back an
 /// expired lock or push its `min_commit_ts`.
-pub fn check_with_lock<S: Snapshot>(
+pub(crate) fn check_with_lock<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
@@ -112,7 +112,7 @@ pub fn check_with_lock<S: Snapshot>(
 
 /// Checks the status when the primary key has no lock of the transaction. `found` is the lock of
 /// other transactions on it, if any.
-pub fn check_without_lock<S: Snapshot>(
+pub(crate) fn check_without_lock<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,

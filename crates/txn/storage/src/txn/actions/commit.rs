@@ -10,7 +10,7 @@ use txn_types::{Key, Lock, LockType, LockValue, TimeStamp, Write, WriteType};
 use super::{current_lock, debug_info, raw_key};
 
 /// Commits `key` of the transaction of `txn` at `commit_ts`.
-pub fn commit_key<S: Snapshot>(
+pub(crate) fn commit_key<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,

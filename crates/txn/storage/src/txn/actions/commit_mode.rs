@@ -17,7 +17,7 @@ use txn_types::{Key, Lock, SharedLocks, TimeStamp, Write, WriteType};
 
 /// How a transaction commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitKind {
+pub(crate) enum CommitKind {
     /// The client chooses the timestamp and sends it to every key.
     TwoPhase,
     /// Async commit: the transaction is committed once all its locks are written, at the largest
@@ -49,7 +49,7 @@ struct Deferred {
 
 /// Tracks the commit mode of a prewrite, its `min_commit_ts` and its memory locks.
 #[derive(Debug)]
-pub struct CommitMode<'a> {
+pub(crate) struct CommitMode<'a> {
     kind: CommitKind,
     concurrency_manager: &'a ConcurrencyManager,
     /// Raw keys of the other locks, for the primary.
@@ -69,7 +69,7 @@ pub struct CommitMode<'a> {
 impl<'a> CommitMode<'a> {
     /// Creates the state for a commit of `kind`. `secondaries` is stored in the primary lock of an
     /// async commit. A `max_commit_ts` of zero means no limit.
-    pub fn new(
+    pub(crate) fn new(
         kind: CommitKind,
         concurrency_manager: &'a ConcurrencyManager,
         max_commit_ts: TimeStamp,
@@ -88,7 +88,7 @@ impl<'a> CommitMode<'a> {
     }
 
     /// Returns the current commit mode, which may still fall back to 2PC.
-    pub fn kind(&self) -> CommitKind {
+    pub(crate) fn kind(&self) -> CommitKind {
         self.kind
     }
 
@@ -191,7 +191,7 @@ impl<'a> CommitMode<'a> {
     }
 
     /// Records the `min_commit_ts` of one key. Zero makes the whole request fall back to 2PC.
-    pub fn allow(&mut self, txn: &mut MvccTxn, min_commit_ts: TimeStamp) {
+    pub(crate) fn allow(&mut self, txn: &mut MvccTxn, min_commit_ts: TimeStamp) {
         if self.falls_back(min_commit_ts) {
             self.fall_back(txn);
         } else if self.kind != CommitKind::TwoPhase {
@@ -215,7 +215,7 @@ impl<'a> CommitMode<'a> {
     /// Completes the changes of the request. Returns the `min_commit_ts` of an async commit, the
     /// commit timestamp of a 1PC, or zero; and the guards of the memory locks, to be held until the
     /// changes are applied.
-    pub fn finish(mut self, txn: &mut MvccTxn) -> (TimeStamp, Vec<LockGuard>) {
+    pub(crate) fn finish(mut self, txn: &mut MvccTxn) -> (TimeStamp, Vec<LockGuard>) {
         let ts = self.final_min_commit_ts;
 
         match self.kind {

@@ -8,11 +8,11 @@ use txn_types::{Key, TimeStamp, Write, WriteType};
 use super::raw_key;
 
 /// The newest write record of a key with its commit timestamp, if there is one.
-pub type NewestWrite = Option<(TimeStamp, Write)>;
+pub(crate) type NewestWrite = Option<(TimeStamp, Write)>;
 
 /// The rule that determines which write records conflict with a prewrite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConflictRule {
+pub(crate) enum ConflictRule {
     /// Every record after `start_ts`.
     Optimistic,
     /// Every commit after the last statement of a pessimistic transaction. The transaction did not
@@ -28,7 +28,7 @@ pub enum ConflictRule {
 
 /// Rejects the prewrite of `key` if a write record conflicts with it, or if the transaction was
 /// rolled back on the key. Otherwise returns the newest relevant record, of any type.
-pub fn check_newer_version<S: Snapshot>(
+pub(crate) fn check_newer_version<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
     primary: &[u8],
@@ -75,7 +75,7 @@ pub fn check_newer_version<S: Snapshot>(
 }
 
 /// Fails with `AlreadyExist` if `key` exists at `start_ts`, given its newest record.
-pub fn check_not_exists<S: Snapshot>(
+pub(crate) fn check_not_exists<S: Snapshot>(
     reader: &mut SnapshotReader<S>,
     key: &Key,
     start_ts: TimeStamp,

@@ -6,20 +6,20 @@ use kv::Snapshot;
 use mvcc::{MvccTxn, PendingLock, Result, SnapshotReader, Statistics};
 use txn_types::{Key, LockValue};
 
-pub mod acquire_pessimistic_lock;
-pub mod assertion;
-pub mod check_txn_status;
-pub mod commit;
-pub mod commit_mode;
-pub mod constraint;
-pub mod prewrite;
-pub mod rollback;
+pub(crate) mod acquire_pessimistic_lock;
+pub(crate) mod assertion;
+pub(crate) mod check_txn_status;
+pub(crate) mod commit;
+pub(crate) mod commit_mode;
+pub(crate) mod constraint;
+pub(crate) mod prewrite;
+pub(crate) mod rollback;
 
 /// Returns the lock of `key` as this command sees it: its own pending changes take precedence over
 /// the snapshot.
 ///
 /// This matters when a command touches a key twice, as with several members of one shared lock.
-pub fn current_lock<S: Snapshot>(
+pub(crate) fn current_lock<S: Snapshot>(
     txn: &MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
@@ -32,7 +32,7 @@ pub fn current_lock<S: Snapshot>(
 }
 
 /// Returns the `KeyIsLocked` error for `lock` on `key`.
-pub fn key_is_locked(lock: impl Into<LockValue>, key: &Key) -> mvcc::Error {
+pub(crate) fn key_is_locked(lock: impl Into<LockValue>, key: &Key) -> mvcc::Error {
     match key.to_raw() {
         Ok(raw) => mvcc::Error::KeyIsLocked(Box::new(lock.into().into_lock_info(raw))),
         Err(error) => mvcc::Error::InvalidKey(error),
@@ -44,7 +44,7 @@ const DEBUG_RECORDS: usize = 100;
 
 /// Returns the lock and the newest write records of `key`, without long values, for the error of a
 /// failed commit.
-pub fn debug_info<S: Snapshot>(
+pub(crate) fn debug_info<S: Snapshot>(
     reader: &SnapshotReader<S>,
     key: &Key,
 ) -> Result<Box<kvproto_core::kvrpcpb::MvccInfo>> {
@@ -58,6 +58,6 @@ pub fn debug_info<S: Snapshot>(
 }
 
 /// Decodes `key` into the raw user key.
-pub fn raw_key(key: &Key) -> Result<Vec<u8>> {
+pub(crate) fn raw_key(key: &Key) -> Result<Vec<u8>> {
     key.to_raw().map_err(mvcc::Error::InvalidKey)
 }

@@ -28,7 +28,7 @@ use super::{key_is_locked, raw_key};
 
 /// The check that a pessimistic transaction requests for a key at prewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PessimisticAction {
+pub(crate) enum PessimisticAction {
     /// The key was not locked; only check that no other transaction has locked it.
     #[default]
     Skip,
@@ -40,30 +40,30 @@ pub enum PessimisticAction {
 
 /// The parameters shared by all keys of a prewrite.
 #[derive(Clone, Debug)]
-pub struct PrewriteProps<'a> {
+pub(crate) struct PrewriteProps<'a> {
     /// The start timestamp of the transaction.
-    pub start_ts: TimeStamp,
+    pub(crate) start_ts: TimeStamp,
     /// Its primary key, raw.
-    pub primary: &'a [u8],
+    pub(crate) primary: &'a [u8],
     /// The TTL of the locks in milliseconds.
-    pub lock_ttl: u64,
+    pub(crate) lock_ttl: u64,
     /// The number of keys in the transaction.
-    pub txn_size: u64,
+    pub(crate) txn_size: u64,
     /// The timestamp of the last statement of a pessimistic transaction; zero for an optimistic
     /// one.
-    pub for_update_ts: TimeStamp,
+    pub(crate) for_update_ts: TimeStamp,
     /// The client's lower bound on the commit timestamp.
-    pub min_commit_ts: TimeStamp,
+    pub(crate) min_commit_ts: TimeStamp,
     /// How thoroughly assertions are checked.
-    pub assertion_level: AssertionLevel,
+    pub(crate) assertion_level: AssertionLevel,
     /// Skip the conflict check of an optimistic transaction, because no newer version can exist.
-    pub skip_constraint_check: bool,
+    pub(crate) skip_constraint_check: bool,
     /// An earlier attempt of the request may have succeeded, and its transaction may have finished.
-    pub is_retry: bool,
+    pub(crate) is_retry: bool,
     /// The source of the transaction, for change data capture.
-    pub txn_source: u64,
+    pub(crate) txn_source: u64,
     /// The flush generation of a pipelined transaction, from 1; zero for any other prewrite.
-    pub generation: u64,
+    pub(crate) generation: u64,
 }
 
 impl PrewriteProps<'_> {
@@ -74,13 +74,13 @@ impl PrewriteProps<'_> {
 
 /// One key of a prewrite.
 #[derive(Clone, Debug)]
-pub struct KeyPrewrite {
+pub(crate) struct KeyPrewrite {
     /// The mutation.
-    pub mutation: Mutation,
+    pub(crate) mutation: Mutation,
     /// The check that a pessimistic transaction requests.
-    pub action: PessimisticAction,
+    pub(crate) action: PessimisticAction,
     /// The `for_update_ts` that the existing pessimistic lock must have, if any.
-    pub expected_for_update_ts: Option<TimeStamp>,
+    pub(crate) expected_for_update_ts: Option<TimeStamp>,
 }
 
 /// The transaction's existing lock on the key.
@@ -99,7 +99,7 @@ enum LockStatus {
 
 /// Checks the key and locks it. Returns its `min_commit_ts` for async commit and 1PC, or zero for
 /// an ordinary 2PC lock.
-pub fn prewrite_key<S: Snapshot>(
+pub(crate) fn prewrite_key<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     props: &PrewriteProps<'_>,

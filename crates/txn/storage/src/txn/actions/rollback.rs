@@ -27,7 +27,7 @@ use super::{current_lock, key_is_locked, raw_key};
 
 /// Whether to remove the previous unprotected rollback record of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Collapse {
+pub(crate) enum Collapse {
     /// Remove it.
     Yes,
     /// Keep it.
@@ -45,7 +45,7 @@ pub enum Collapse {
 /// 3. A later 2PC fetches its commit timestamp after its prewrite, hence after the record's
 ///    timestamp was allocated. (Most find the record, which is newer than their start, and fail.)
 #[derive(Clone, Copy)]
-pub enum Below<'a> {
+pub(crate) enum Below<'a> {
     /// It is final once `max_ts` of this concurrency manager is raised.
     Stays(&'a ConcurrencyManager),
     /// Another transaction may still commit below the record.
@@ -91,7 +91,7 @@ impl Below<'_> {
 
 /// The action to take when a transaction has neither a lock nor a record on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingLockAction {
+pub(crate) enum MissingLockAction {
     /// Fail with `TxnNotFound`.
     ReturnError,
     /// Write a protected rollback record.
@@ -102,7 +102,7 @@ pub enum MissingLockAction {
 
 /// The status of a transaction according to one of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingLockStatus {
+pub(crate) enum MissingLockStatus {
     /// It committed.
     Committed(TimeStamp),
     /// It was rolled back before.
@@ -117,7 +117,7 @@ pub enum MissingLockStatus {
 ///
 /// The record is protected if the lock is the primary, which determines the transaction's status,
 /// or was written by a flush.
-pub fn rollback_lock<S: Snapshot>(
+pub(crate) fn rollback_lock<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
@@ -190,7 +190,7 @@ fn rollback_shared_member<S: Snapshot>(
 /// Determines the status of the transaction on a key where it holds no lock, and applies the
 /// [`MissingLockAction`] if it has no record either. `found` is another transaction's lock on the
 /// key. `concurrency_manager` is that of the store: see [`Below`].
-pub fn rollback_missing_lock<S: Snapshot>(
+pub(crate) fn rollback_missing_lock<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
@@ -249,7 +249,7 @@ pub fn rollback_missing_lock<S: Snapshot>(
 
 /// Removes the transaction's own pessimistic lock from a secondary key, and leaves a protected
 /// rollback record unless the transaction already has a record there.
-pub fn rollback_pessimistic_secondary<S: Snapshot>(
+pub(crate) fn rollback_pessimistic_secondary<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,
@@ -281,7 +281,7 @@ pub fn rollback_pessimistic_secondary<S: Snapshot>(
 ///
 /// Fails with `KeyIsLocked` if the lock has not expired at `current_ts`. Zero rolls back regardless
 /// of the TTL.
-pub fn rollback_key<S: Snapshot>(
+pub(crate) fn rollback_key<S: Snapshot>(
     txn: &mut MvccTxn,
     reader: &mut SnapshotReader<S>,
     key: &Key,

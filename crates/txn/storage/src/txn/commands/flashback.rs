@@ -186,7 +186,7 @@ impl TryFrom<kvrpcpb::PrepareFlashbackToVersionRequest> for PrepareFlashback {
 /// # store.put(b"k", b"old", 20)?;
 /// # store.put(b"k", b"new", 40)?;
 /// use kvproto_core::kvrpcpb::{FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
-/// use storage::txn::commands::{Flashback, PrepareFlashback};
+/// use storage::{Flashback, PrepareFlashback};
 ///
 /// let mut prepare = PrepareFlashbackToVersionRequest::default();
 /// prepare.set_context(ctx.clone());

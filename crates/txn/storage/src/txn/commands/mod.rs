@@ -34,7 +34,7 @@ pub use flush::Flush;
 pub use pessimistic_rollback::PessimisticRollback;
 pub use prewrite::{Prewrite, PrewriteResult};
 pub use resolve_lock::ResolveLock;
-pub use resolve_lock_lite::ResolveLockLite;
+use resolve_lock_lite::ResolveLockLite;
 pub use txn_heart_beat::TxnHeartBeat;
 
 pub use super::actions::acquire_pessimistic_lock::KeyLocked;

@@ -8,8 +8,7 @@ use engine_traits::{Cf, Peekable};
 use kv::{Engine, LocalRegion};
 use kvproto_core::{kvrpcpb, metapb, raft_serverpb};
 use protobuf::Message;
-use storage::txn::commands::{Flashback, PrepareFlashback};
-use storage::{Config, Result};
+use storage::{Config, Flashback, PrepareFlashback, Result};
 
 use super::parse::Call;
 use super::world::{World, local_region, tracker};

@@ -6,11 +6,10 @@ use api_version::KvFormat;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine};
 use kvproto_core::kvrpcpb;
-use storage::txn::command::TxnCommand;
 use storage::{
     BatchRollback, CasRequest, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit,
     Error, GetCommand, Prewrite, RawGetCommand, RawScanRequest, ResolveLock, Result, ScanOptions,
-    SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
+    SecondaryLocksStatus, TxnCommand, TxnHeartBeat, TxnStatus,
 };
 use txn_types::{
     Key, LastChange, Lock, LockType, Protected, SharedLocks, TimeStamp, Write, WriteType,
