@@ -644,7 +644,7 @@ impl Default for RaftstoreConfig {
             raft_election_timeout_ticks: 10,
             store_liveness: true,
             store_liveness_interval: ReadableDuration(liveness::Settings::default().beat_interval),
-            store_liveness_timeout: ReadableDuration(liveness::Settings::default().promise),
+            store_liveness_timeout: ReadableDuration(liveness::Settings::default().support_duration),
             raft_log_gc_threshold: 50,
             raft_log_gc_count_limit: 196_608,
             raft_log_gc_size_limit: ReadableSize::mb(192),

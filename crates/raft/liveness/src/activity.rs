@@ -31,7 +31,7 @@ impl Pace {
 
         Settings {
             beat_interval: configured.beat_interval + skipped,
-            promise: configured.promise + skipped,
+            support_duration: configured.support_duration + skipped,
             ..*configured
         }
     }
@@ -54,7 +54,8 @@ impl Activity {
         let quiet_since = *self.quiet_since.get_or_insert(now);
 
         // One interval is left for what the round trip adds to the support.
-        let longest_support = Pace::Idle.timing(configured).promise + configured.beat_interval;
+        let longest_support =
+            Pace::Idle.timing(configured).support_duration + configured.beat_interval;
 
         if now >= quiet_since + IDLE_AFTER && longest_support <= SUPPORT_DURATION_MAX {
             self.pace = Pace::Idle;

@@ -65,13 +65,13 @@ impl GrantedSupport {
     /// is none.
     pub(crate) fn handle_heartbeat(&mut self, heartbeat: &Heartbeat, now: Instant) -> u64 {
         let grant = self.to.entry(heartbeat.store_id).or_default();
-        if grant.incarnation != heartbeat.life {
+        if grant.incarnation != heartbeat.incarnation {
             if grant.until.is_some() {
                 // This is either a new incarnation or a delayed heartbeat of an old one. Only the
                 // expiry of the current support settles which.
                 return 0;
             }
-            grant.incarnation = heartbeat.life;
+            grant.incarnation = heartbeat.incarnation;
             (grant.number, grant.went_back) = (0, None);
         }
         if heartbeat.number <= grant.number {
@@ -118,7 +118,7 @@ impl GrantedSupport {
         if grant.until.is_none() {
             grant.generation += 1;
         }
-        let until = now + heartbeat.promise.min(SUPPORT_DURATION_MAX);
+        let until = now + heartbeat.support_duration.min(SUPPORT_DURATION_MAX);
         grant.until = grant.until.max(Some(until));
         grant.generation
     }

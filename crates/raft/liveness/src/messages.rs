@@ -11,14 +11,14 @@ pub struct Heartbeat {
     /// The sender's store id.
     pub store_id: u64,
     /// The sender's incarnation.
-    pub life: u64,
+    pub incarnation: u64,
     /// The sequence number. The heartbeats of one incarnation to one store are numbered from 1.
     pub number: u64,
     /// The last sequence number for which the sender got a response. A store that receives no
     /// responses gets no support, even if its heartbeats arrive.
     pub answered: u64,
     /// The requested support duration.
-    pub promise: Duration,
+    pub support_duration: Duration,
     /// The stores that the sender supports, as pairs of store id and incarnation.
     pub supports: Vec<(u64, u64)>,
 }
@@ -27,7 +27,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartbeatResponse {
     /// The incarnation of the responding store.
-    pub life: u64,
+    pub incarnation: u64,
     /// The generation of the support that was granted or renewed; 0 if there is none.
     pub generation: u64,
 }
@@ -45,10 +45,10 @@ impl Heartbeat {
     /// Encodes the heartbeat for the wire.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let duration = u64::try_from(self.promise.as_nanos()).unwrap_or(u64::MAX);
+        let duration = u64::try_from(self.support_duration.as_nanos()).unwrap_or(u64::MAX);
         let head = [
             self.store_id,
-            self.life,
+            self.incarnation,
             self.number,
             self.answered,
             duration,
@@ -68,10 +68,10 @@ impl Heartbeat {
         let mut next = || numbers.next();
         let heartbeat = Heartbeat {
             store_id: next()?,
-            life: next()?,
+            incarnation: next()?,
             number: next()?,
             answered: next()?,
-            promise: Duration::from_nanos(next()?),
+            support_duration: Duration::from_nanos(next()?),
             supports: Vec::new(),
         };
         let count = usize::try_from(next()?).ok()?;
@@ -88,7 +88,7 @@ impl HeartbeatResponse {
     /// Encodes the response for the wire.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        bytes([self.life, self.generation])
+        bytes([self.incarnation, self.generation])
     }
 
     /// Decodes a response. Returns `None` if `bytes` is truncated.
@@ -96,7 +96,7 @@ impl HeartbeatResponse {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut numbers = numbers(bytes);
         Some(HeartbeatResponse {
-            life: numbers.next()?,
+            incarnation: numbers.next()?,
             generation: numbers.next()?,
         })
     }
@@ -110,14 +110,14 @@ mod tests {
     fn messages_round_trip_and_truncated_ones_are_rejected() {
         let heartbeat = Heartbeat {
             store_id: 1,
-            life: u64::MAX,
+            incarnation: u64::MAX,
             number: 3,
             answered: 2,
-            promise: Duration::from_millis(450),
+            support_duration: Duration::from_millis(450),
             supports: vec![(4, 9), (5, 8)],
         };
         let response = HeartbeatResponse {
-            life: 7,
+            incarnation: 7,
             generation: 1,
         };
         let (mut sent, mut received) = (heartbeat.to_bytes(), response.to_bytes());

@@ -59,7 +59,7 @@ impl Pacing {
         }
         let gap = self.renewed_by.replace(sent_at).map(|before| now - before);
         let is_relevant =
-            |gap: &Duration| *gap <= GAP_MAX && gap.mul_f64(GAP_MARGIN) > settings.promise;
+            |gap: &Duration| *gap <= GAP_MAX && gap.mul_f64(GAP_MARGIN) > settings.support_duration;
         match (gap.filter(is_relevant), self.gaps.back_mut()) {
             (None, _) => {}
             (Some(gap), Some((end, longest))) if now < *end + SAME_PAUSE => {
@@ -89,8 +89,9 @@ impl Pacing {
 
     /// Returns the support duration to request.
     pub(crate) fn duration(&self, settings: &Settings) -> Duration {
-        let for_link =
-            settings.promise + self.round_trip() + settings.beat_interval * self.skips(settings);
+        let for_link = settings.support_duration
+            + self.round_trip()
+            + settings.beat_interval * self.skips(settings);
         let mut longest = [Duration::ZERO; 2];
         for (_, gap) in &self.gaps {
             longest = [longest[0].max(*gap), longest[0].min(*gap).max(longest[1])];

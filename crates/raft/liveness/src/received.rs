@@ -121,7 +121,8 @@ impl ReceivedSupport {
     pub(crate) fn has_only_good_links(&self, settings: &Settings) -> bool {
         let is_good = |remote: &RemoteStore| {
             let support = remote.pacing.duration(settings);
-            remote.supporter.is_some() && support < settings.promise + settings.beat_interval
+            remote.supporter.is_some()
+                && support < settings.support_duration + settings.beat_interval
         };
 
         self.by.values().all(is_good)
@@ -253,7 +254,7 @@ mod tests {
         received.request_support_from(&[2, 3]);
         assert_eq!(received.unreachable_stores(), [].into());
         let response = HeartbeatResponse {
-            life: 1,
+            incarnation: 1,
             generation: 1,
         };
         received.handle_response(2, 1, response, now);

@@ -14,7 +14,7 @@ pub struct Settings {
     /// How long one heartbeat extends the receiver's support on a fast link. A store that is silent
     /// for longer loses its leaders. Measured delays extend it up to [`SUPPORT_DURATION_MAX`].
     /// Default 450 ms.
-    pub promise: Duration,
+    pub support_duration: Duration,
     /// The fraction by which one store's clock may run faster than another's. Default 0.05.
     pub max_clock_drift: f64,
 }
@@ -23,7 +23,7 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             beat_interval: Duration::from_millis(100),
-            promise: Duration::from_millis(450),
+            support_duration: Duration::from_millis(450),
             max_clock_drift: 0.05,
         }
     }
@@ -34,7 +34,7 @@ impl Settings {
     /// which it sent the heartbeat.
     #[must_use]
     pub fn lease_duration(&self) -> Duration {
-        self.lease_duration_of(self.promise)
+        self.lease_duration_of(self.support_duration)
     }
 
     pub(crate) fn lease_duration_of(&self, requested: Duration) -> Duration {
@@ -55,11 +55,11 @@ impl Settings {
             "the liveness heartbeat interval must be at least 10 ms".to_owned(),
         );
         require(
-            self.promise <= SUPPORT_DURATION_MAX,
+            self.support_duration <= SUPPORT_DURATION_MAX,
             format!("the liveness timeout must not exceed {SUPPORT_DURATION_MAX:?}"),
         );
         require(
-            self.promise >= self.beat_interval * 3,
+            self.support_duration >= self.beat_interval * 3,
             "the liveness timeout must be at least 3 heartbeat intervals, to survive 2 lost heartbeats".to_owned(),
         );
         require(
@@ -79,12 +79,12 @@ mod tests {
         assert_eq!(Settings::default().validate(), Vec::<String>::new());
         let problems = Settings {
             beat_interval: Duration::ZERO,
-            promise: SUPPORT_DURATION_MAX * 2,
+            support_duration: SUPPORT_DURATION_MAX * 2,
             max_clock_drift: f64::NAN,
         };
         assert_eq!(problems.validate().len(), 3);
         let short = Settings {
-            promise: Duration::from_millis(299),
+            support_duration: Duration::from_millis(299),
             ..Settings::default()
         };
         assert_eq!(short.validate().len(), 1);

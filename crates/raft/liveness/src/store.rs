@@ -175,7 +175,7 @@ impl Liveness {
         let pacing = state.received.pacing(store_id);
         let timing = self.timing(&state);
 
-        pacing.map_or(timing.promise, |pacing| pacing.duration(&timing))
+        pacing.map_or(timing.support_duration, |pacing| pacing.duration(&timing))
     }
 
     /// Records when heartbeat `number` was sent and when its response arrived, so that later
@@ -220,10 +220,10 @@ impl Liveness {
 
         Heartbeat {
             store_id: self.store_id,
-            life: self.incarnation,
+            incarnation: self.incarnation,
             number,
             answered: acked,
-            promise: duration,
+            support_duration: duration,
             supports: state.granted.supported(),
         }
     }
@@ -243,7 +243,7 @@ impl Liveness {
             self.notify();
         }
         HeartbeatResponse {
-            life: self.incarnation,
+            incarnation: self.incarnation,
             generation,
         }
     }
@@ -289,7 +289,7 @@ impl Liveness {
     fn supported_until(&self, store_id: u64, number: u64, sent_at: Instant) -> Instant {
         // No heartbeat requests less than the configured duration.
         let requested = self.state.lock().received.requested(store_id, number);
-        let requested = requested.unwrap_or(self.settings.promise);
+        let requested = requested.unwrap_or(self.settings.support_duration);
         sent_at + self.settings.lease_duration_of(requested)
     }
 
@@ -318,7 +318,7 @@ impl Liveness {
     pub fn support_for(&self, store_id: u64, incarnation: u64) -> Option<HeartbeatResponse> {
         let (supported, generation) = self.state.lock().granted.support_for(store_id)?;
         (supported == incarnation).then_some(HeartbeatResponse {
-            life: self.incarnation,
+            incarnation: self.incarnation,
             generation,
         })
     }
@@ -349,7 +349,7 @@ impl Liveness {
         let granted = self.state.lock().granted.support_for(store_id);
         granted.is_some_and(|(_, generation)| {
             HeartbeatResponse {
-                life: self.incarnation,
+                incarnation: self.incarnation,
                 generation,
             } == support
         })

@@ -261,7 +261,7 @@ impl Transport for LivenessClient {
             if response.is_ok() {
                 client
                     .raft
-                    .allow_links(store_id, sent_at, heartbeat.promise);
+                    .allow_links(store_id, sent_at, heartbeat.support_duration);
             } else {
                 client.raft.with_outage(store_id, Outage::end);
             }

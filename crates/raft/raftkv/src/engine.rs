@@ -279,7 +279,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let (responder, response) = oneshot::channel();
         let region_id = ctx.get_region_id();
         let command = AdminCommand {
-            envelope: RequestContext {
+            request_ctx: RequestContext {
                 ctx,
                 ..RequestContext::default()
             },
@@ -347,7 +347,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let submitted = self.inner.clock.now();
         let command = ReadCommand {
             start_ts: ctx.start_ts.into_inner(),
-            envelope: RequestContext {
+            request_ctx: RequestContext {
                 ctx: ctx.ctx,
                 flashback: ctx.flashback,
                 ..RequestContext::default()
@@ -412,7 +412,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let mut reply = reply.holding(permit, clock);
         reply.needs_outcome = data.term.is_some();
         let command = WriteCommand {
-            envelope: RequestContext {
+            request_ctx: RequestContext {
                 ctx,
                 decided_in: data.term,
                 flashback: data.flashback,

@@ -110,7 +110,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let (responder, response) = oneshot::channel();
 
         let command = IngestCommand {
-            envelope: RequestContext {
+            request_ctx: RequestContext {
                 ctx,
                 decided_in: term,
                 ..RequestContext::default()

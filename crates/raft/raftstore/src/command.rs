@@ -60,7 +60,7 @@ pub trait Reply: Send {
 /// Writes to a region's data, applied atomically.
 pub struct WriteCommand {
     /// The request context.
-    pub envelope: RequestContext,
+    pub request_ctx: RequestContext,
     /// The `Put`, `Delete` and `DeleteRange` requests.
     pub requests: Vec<Request>,
     /// Whether this is a one-phase commit (1PC), with no locks written before it.
@@ -72,7 +72,7 @@ pub struct WriteCommand {
 /// The ingest of SSTs that are staged on every replica of a region.
 pub struct IngestCommand {
     /// The request context.
-    pub envelope: RequestContext,
+    pub request_ctx: RequestContext,
     /// The files. Of those with the same key, the last one wins.
     pub ssts: Vec<SSTMeta>,
     /// The callback that receives the result.
@@ -82,7 +82,7 @@ pub struct IngestCommand {
 /// An admin command, such as a split or a conf change.
 pub struct AdminCommand {
     /// The request context.
-    pub envelope: RequestContext,
+    pub request_ctx: RequestContext,
     /// The requested change.
     pub request: AdminRequest,
     /// The callback that receives the result.
@@ -107,7 +107,7 @@ pub type ReadReply = Box<dyn FnOnce(Result<ReadView, Rejection>) + Send>;
 /// A linearizable read of a region's data.
 pub struct ReadCommand {
     /// The request context.
-    pub envelope: RequestContext,
+    pub request_ctx: RequestContext,
     /// The read timestamp, or 0 if there is none. During a flashback only older timestamps can be
     /// read.
     pub start_ts: u64,

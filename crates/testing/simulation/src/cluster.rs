@@ -328,7 +328,7 @@ impl Cluster {
             .iter()
             .flat_map(|it| (1..=STORES).map(|other| it.support_duration(other)));
         let longest = durations.max().unwrap_or_default();
-        longest.saturating_sub(liveness::Settings::default().promise)
+        longest.saturating_sub(liveness::Settings::default().support_duration)
     }
 
     /// Returns the KV engine of a store, whether the store is running or not.

@@ -147,7 +147,7 @@ fn liveness(config: &Config) -> Option<liveness::Settings> {
     let set = &config.raftstore;
     set.store_liveness.then(|| liveness::Settings {
         beat_interval: set.store_liveness_interval.0,
-        promise: set.store_liveness_timeout.0,
+        support_duration: set.store_liveness_timeout.0,
         ..liveness::Settings::default()
     })
 }

@@ -204,7 +204,7 @@ fn request_restores_the_quick_failure_detection() {
 #[test]
 fn store_keeps_its_pace_if_its_support_cannot_be_extended() {
     let trio = Trio::start(&Settings {
-        promise: Duration::from_millis(900),
+        support_duration: Duration::from_millis(900),
         ..Settings::default()
     });
 

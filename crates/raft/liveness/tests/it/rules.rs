@@ -127,9 +127,9 @@ fn support_duration_is_capped() {
     let (two, start) = (store(2), VirtualClock::new().now());
     let greedy = Heartbeat {
         store_id: 1,
-        life: 1,
+        incarnation: 1,
         number: 1,
-        promise: SUPPORT_DURATION_MAX * 60,
+        support_duration: SUPPORT_DURATION_MAX * 60,
         ..Heartbeat::default()
     };
     let support = two.handle_heartbeat(&greedy, start);

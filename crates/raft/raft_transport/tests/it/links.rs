@@ -197,9 +197,9 @@ impl Pair {
     }
 
     /// Lets the client use links for this long.
-    fn exchange_heartbeat(&self, promise: Duration) {
+    fn exchange_heartbeat(&self, support_duration: Duration) {
         let heartbeat = Heartbeat {
-            promise,
+            support_duration,
             ..Heartbeat::default()
         };
 

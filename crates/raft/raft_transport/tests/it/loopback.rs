@@ -190,7 +190,7 @@ fn liveness_heartbeats_succeed_only_within_a_cluster() {
         )
     };
     let response = ask(&member, STORE).unwrap();
-    assert_eq!((response.life, response.generation), (5, 1));
+    assert_eq!((response.incarnation, response.generation), (5, 1));
     assert!(other.still_supports(STORE + 1, response));
     assert_eq!(ask(&foreign, STORE), Err(HeartbeatError::Lost));
     assert_eq!(ask(&member, REMOVED), Err(HeartbeatError::Lost));
@@ -215,7 +215,7 @@ fn unary_heartbeat_client_gets_responses() {
     let ask = |heartbeat| client.unary_call(&UNARY_HEARTBEAT, &heartbeat, CallOption::default());
     let heartbeat = Liveness::new(STORE + 1, 6, Settings::default()).next_heartbeat(STORE);
     let response = HeartbeatResponse::from_bytes(&ask(heartbeat.to_bytes()).unwrap()).unwrap();
-    assert_eq!((response.life, response.generation), (5, 1));
+    assert_eq!((response.incarnation, response.generation), (5, 1));
     let error = ask(vec![1, 2, 3]).unwrap_err().to_string();
     assert!(error.contains("malformed heartbeat"), "{error}");
 }
@@ -224,7 +224,7 @@ fn unary_heartbeat_client_gets_responses() {
 fn unary_heartbeat_server_misses_no_heartbeat() {
     let echo = ServiceBuilder::new().add_unary_handler(&UNARY_HEARTBEAT, |ctx, heartbeat, sink| {
         let response = HeartbeatResponse {
-            life: 5,
+            incarnation: 5,
             generation: Heartbeat::from_bytes(&heartbeat).unwrap().number,
         };
         ctx.spawn(sink.success(response.to_bytes()).map(drop));
@@ -236,7 +236,7 @@ fn unary_heartbeat_server_misses_no_heartbeat() {
     for number in 1..=20 {
         let heartbeat = Heartbeat {
             number,
-            promise: Duration::from_secs(30),
+            support_duration: Duration::from_secs(30),
             ..Heartbeat::default()
         };
         assert_eq!(

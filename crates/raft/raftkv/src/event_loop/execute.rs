@@ -235,7 +235,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                     ..RequestContext::default()
                 };
                 let command = AdminCommand {
-                    envelope: request_ctx,
+                    request_ctx,
                     request,
                     reply,
                 };

@@ -57,7 +57,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
         let locks = locks.into_iter();
         let locks = locks.map(|(key, lock)| Modify::Put(Cf::Lock, key, lock.to_bytes()));
         let command = WriteCommand {
-            envelope: request_ctx,
+            request_ctx,
             requests: requests(locks.collect()),
             one_pc: false,
             reply: Box::new(LocksWrittenReply {

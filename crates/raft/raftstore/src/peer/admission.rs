@@ -35,10 +35,10 @@ impl Admission<'_> {
     /// Also clamps an unbounded range to the region's end key.
     pub(super) fn check_write(&self, command: &mut WriteCommand) -> Checked {
         let region = self.facts.region;
-        self.check_context(&command.envelope)?;
+        self.check_context(&command.request_ctx)?;
         check_not_merging(&self.facts)?;
 
-        if !command.envelope.flashback {
+        if !command.request_ctx.flashback {
             check_not_in_flashback(&self.facts)?;
         } else if !region.get_is_in_flashback() {
             return Err(region_error::flashback_not_prepared(region.get_id()).into());
@@ -57,7 +57,7 @@ impl Admission<'_> {
     }
 
     pub(super) fn check_read(&self, read: &ReadCommand) -> Checked {
-        self.check_context(&read.envelope)?;
+        self.check_context(&read.request_ctx)?;
 
         check_region_for_read(&self.facts, read)
     }
@@ -65,7 +65,7 @@ impl Admission<'_> {
     /// Reserves the staged files of an admitted ingest.
     pub(super) fn check_ingest(&self, command: &IngestCommand) -> Result<Reservation, Rejection> {
         let facts = &self.facts;
-        self.check_context(&command.envelope)?;
+        self.check_context(&command.request_ctx)?;
         check_not_merging(facts)?;
         check_not_in_flashback(facts)?;
 
@@ -89,7 +89,7 @@ impl Admission<'_> {
 
     pub(super) fn check_admin(&self, command: &AdminCommand, membership: &Membership) -> Checked {
         let kind = command.request.get_cmd_type();
-        self.check_admin_context(&command.envelope, kind)?;
+        self.check_admin_context(&command.request_ctx, kind)?;
 
         let is_allowed_in_flashback = matches!(
             kind,
@@ -199,14 +199,14 @@ impl Admission<'_> {
 pub(super) fn check_region_for_read(facts: &Facts<'_>, read: &ReadCommand) -> Checked {
     let state = facts.peer_state();
     state
-        .check_state(&read.envelope.ctx)
+        .check_state(&read.request_ctx.ctx)
         .map_err(rejections::of)?;
     check_not_merging(facts)?;
 
     // A flashback admits its own reads, and those of the past that it does not change.
     let flashback_ts = facts.region.get_flashback_start_ts();
     let is_before_flashback = read.start_ts != 0 && read.start_ts < flashback_ts;
-    if read.envelope.flashback || is_before_flashback {
+    if read.request_ctx.flashback || is_before_flashback {
         return Ok(());
     }
     check_not_in_flashback(facts)
@@ -261,15 +261,15 @@ mod tests {
         let admission = admission(fixture.leader(), &proposals);
 
         let mut write = WriteCommand {
-            envelope: context(&admission.facts),
+            request_ctx: context(&admission.facts),
             requests: Vec::new(),
             one_pc: false,
             reply: Calls::default().reply("write"),
         };
-        write.envelope.decided_in = NonZeroU64::new(TERM);
+        write.request_ctx.decided_in = NonZeroU64::new(TERM);
         assert_eq!(admission.check_write(&mut write), Ok(()));
 
-        write.envelope.decided_in = NonZeroU64::new(TERM - 1);
+        write.request_ctx.decided_in = NonZeroU64::new(TERM - 1);
         let error = admission.check_write(&mut write).unwrap_err();
         assert!(error.has_stale_command());
     }

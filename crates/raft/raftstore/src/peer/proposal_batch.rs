@@ -101,7 +101,7 @@ mod tests {
         request.mut_put().set_value(vec![0; value_bytes]);
 
         WriteCommand {
-            envelope: context(facts),
+            request_ctx: context(facts),
             requests: vec![request],
             one_pc: false,
             reply: Calls::default().reply("put"),

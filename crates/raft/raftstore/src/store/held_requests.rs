@@ -117,7 +117,7 @@ mod tests {
         assert!(held.should_hold(7, &store.peers, &failover));
 
         let read = ReadCommand {
-            envelope: Default::default(),
+            request_ctx: Default::default(),
             start_ts: 0,
             reply: Box::new(drop),
         };

@@ -60,7 +60,7 @@ fn stage(cluster: &mut Cluster, stores: &[u64], keys: &[&str], value: &str) -> S
 fn ingest(cluster: &mut Cluster, store_id: u64, ssts: &[&SSTMeta]) -> Arc<Mutex<Outcome>> {
     let (reply, outcome) = cluster.waiting("ingest".to_owned());
     let command = IngestCommand {
-        envelope: cluster.request_context(store_id, 1),
+        request_ctx: cluster.request_context(store_id, 1),
         ssts: ssts.iter().map(|sst| (*sst).clone()).collect(),
         reply,
     };

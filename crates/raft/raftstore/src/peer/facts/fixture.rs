@@ -169,7 +169,7 @@ impl Calls {
     pub(in crate::peer) fn read(&self, name: &'static str, facts: &Facts<'_>) -> ReadCommand {
         let calls = self.clone();
         ReadCommand {
-            envelope: context(facts),
+            request_ctx: context(facts),
             start_ts: 0,
             reply: Box::new(move |view| match view {
                 Ok(view) => calls.record(name, &format!("served at {}", view.applied)),

@@ -112,7 +112,7 @@ impl MergePreparation {
         let locks = take_locks.map_or_else(Vec::new, |take_locks| take_locks());
         if !locks.is_empty() {
             return PrepareStep::WriteLocks(Box::new(WriteCommand {
-                envelope: preparing.command.envelope.clone(),
+                request_ctx: preparing.command.request_ctx.clone(),
                 requests: locks,
                 one_pc: false,
                 // A lost lock fails its transaction's prewrite, and corrupts nothing.
@@ -153,7 +153,7 @@ pub(in crate::peer) fn admit(
     command: &mut AdminCommand,
     local: Option<Region>,
 ) -> Result<(), Rejection> {
-    admission.check_admin_context(&command.envelope, AdminCmdType::PrepareMerge)?;
+    admission.check_admin_context(&command.request_ctx, AdminCmdType::PrepareMerge)?;
 
     let target = command.request.mut_prepare_merge().mut_target();
     *target = check_target(&admission.facts, membership, target, local)?;
@@ -226,7 +226,7 @@ mod tests {
     /// Returns a preparation whose region has one in-memory lock.
     fn preparation(facts: &Facts<'_>, calls: &Calls) -> MergePreparation {
         let command = AdminCommand {
-            envelope: context(facts),
+            request_ctx: context(facts),
             request: Default::default(),
             reply: calls.reply("merge"),
         };

@@ -129,7 +129,7 @@ impl FollowerReads {
     ) {
         let checked = facts
             .peer_state()
-            .check_peer(&read.read.envelope.ctx)
+            .check_peer(&read.read.request_ctx.ctx)
             .map_err(rejections::of)
             .and_then(|()| admission::check_region_for_read(facts, &read.read));
 

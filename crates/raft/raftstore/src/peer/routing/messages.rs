@@ -15,9 +15,9 @@ use crate::peer::{Peer, transfer};
 impl<L: RaftLog> Peer<L> {
     /// Handles a message from another peer. The store has checked that it is addressed to this
     /// peer.
-    pub fn step(&mut self, mut envelope: RaftMessage) {
-        let from = envelope.take_from_peer();
-        let message = envelope.take_message();
+    pub fn step(&mut self, mut raft_message: RaftMessage) {
+        let from = raft_message.take_from_peer();
+        let message = raft_message.take_message();
         let facts = self.group.facts();
 
         if self.is_quarantined() {
@@ -67,7 +67,7 @@ impl<L: RaftLog> Peer<L> {
                 }
             }
             _ => {
-                let tag = LivenessTag::from_bytes(envelope.get_extra_ctx());
+                let tag = LivenessTag::from_bytes(raft_message.get_extra_ctx());
                 self.step_raft(&from, message, tag);
             }
         }

@@ -33,7 +33,7 @@ pub(in crate::peer) fn write_header(facts: &Facts<'_>, write: &WriteCommand) -> 
     if write.one_pc {
         header.flags |= flags::ONE_PC;
     }
-    if write.envelope.flashback {
+    if write.request_ctx.flashback {
         header.flags |= flags::FLASHBACK;
     }
     header

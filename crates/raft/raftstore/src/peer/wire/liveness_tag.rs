@@ -30,7 +30,9 @@ impl LivenessTag {
             Self::RequestsBinding(incarnation) => {
                 ExtraCtxType::RequestsBinding.encode(&[incarnation])
             }
-            Self::Bound(support) => ExtraCtxType::Bound.encode(&[support.life, support.generation]),
+            Self::Bound(support) => {
+                ExtraCtxType::Bound.encode(&[support.incarnation, support.generation])
+            }
             Self::LeaderProbe(term) => ExtraCtxType::LeaderProbe.encode(&[term]),
             Self::Released(term) => ExtraCtxType::Released.encode(&[term]),
         }
@@ -61,7 +63,7 @@ impl LivenessTag {
             ExtraCtxType::UsesSupport => Some(Self::UsesSupport(first_number)),
             ExtraCtxType::RequestsBinding => Some(Self::RequestsBinding(first_number)),
             ExtraCtxType::Bound => Some(Self::Bound(HeartbeatResponse {
-                life: first_number,
+                incarnation: first_number,
                 generation: take_number(&mut payload)?,
             })),
             ExtraCtxType::LeaderProbe => Some(Self::LeaderProbe(first_number)),
@@ -78,7 +80,7 @@ mod tests {
     #[test]
     fn truncated_or_unknown_tags_are_ignored() {
         let support = HeartbeatResponse {
-            life: 1 << 60,
+            incarnation: 1 << 60,
             generation: 2,
         };
         let tags = [

@@ -112,7 +112,7 @@ pub(super) fn wrap(
     message: Message,
     tag: Option<LivenessTag>,
 ) -> RaftMessage {
-    let mut wrapped = envelope(facts.region, facts.me, to);
+    let mut wrapped = addressed_message(facts.region, facts.me, to);
 
     if facts.is_initialized() && is_initial(&message) {
         wrapped.set_start_key(facts.region.get_start_key().to_vec());
@@ -133,7 +133,7 @@ pub(crate) fn extra_message(
     to: &metapb::Peer,
     kind: ExtraMessageType,
 ) -> RaftMessage {
-    let mut message = envelope(region, from, to);
+    let mut message = addressed_message(region, from, to);
     message.mut_extra_msg().set_field_type(kind);
     message
 }
@@ -161,12 +161,16 @@ pub(super) fn notice(facts: &Facts<'_>, to: &metapb::Peer, notice: Notice) -> Ra
 
 /// Builds the message that tells a peer that it was removed from the region.
 pub(super) fn tombstone_message(facts: &Facts<'_>, to: &metapb::Peer) -> RaftMessage {
-    let mut message = envelope(facts.region, facts.me, to);
+    let mut message = addressed_message(facts.region, facts.me, to);
     message.set_is_tombstone(true);
     message
 }
 
-fn envelope(region: &metapb::Region, from: &metapb::Peer, to: &metapb::Peer) -> RaftMessage {
+fn addressed_message(
+    region: &metapb::Region,
+    from: &metapb::Peer,
+    to: &metapb::Peer,
+) -> RaftMessage {
     let mut message = RaftMessage::default();
     message.set_region_id(region.get_id());
     message.set_from_peer(from.clone());

@@ -28,7 +28,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
         match self.peers.wake_serving(region_id) {
             Some(peer) => peer.prepare_merge(command, target, take_locks, now),
-            None => command.reply.finish(Err(self.missing(&command.envelope))),
+            None => command
+                .reply
+                .finish(Err(self.missing(&command.request_ctx))),
         }
         Ok(())
     }
@@ -51,7 +53,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let action =
                 self.merges
                     .advance_source(region_id, &mut self.peers, &self.engine, now)?;
-            self.carry_out(region_id, action)?;
+            self.run_merge_action(region_id, action)?;
         }
 
         let tasks = self.merges.take_tasks();
@@ -66,12 +68,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             }
 
             let action = self.merges.run_task(task, &mut self.peers, now);
-            self.carry_out(region_id, action)?;
+            self.run_merge_action(region_id, action)?;
         }
         Ok(has_work)
     }
 
-    fn carry_out(&mut self, region_id: u64, action: Action) -> Result<()> {
+    fn run_merge_action(&mut self, region_id: u64, action: Action) -> Result<()> {
         match action {
             Action::None => {}
             Action::Send(messages) => self.output.messages.extend(messages),

@@ -36,7 +36,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn administer(&mut self, region_id: u64, command: AdminCommand, now: Instant) {
         match self.peers.wake_serving(region_id) {
             Some(peer) => peer.administer(command, now),
-            None => command.reply.finish(Err(self.missing(&command.envelope))),
+            None => command
+                .reply
+                .finish(Err(self.missing(&command.request_ctx))),
         }
     }
 
@@ -44,7 +46,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn ingest(&mut self, region_id: u64, command: IngestCommand, now: Instant) {
         match self.peers.wake_serving(region_id) {
             Some(peer) => peer.ingest(command, now),
-            None => command.reply.finish(Err(self.missing(&command.envelope))),
+            None => command
+                .reply
+                .finish(Err(self.missing(&command.request_ctx))),
         }
     }
 
@@ -78,8 +82,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         match (request, self.peers.wake_serving(region_id)) {
             (Request::Read(read), Some(peer)) => peer.read(read, now),
             (Request::Write(write), Some(peer)) => peer.write(write, now),
-            (Request::Read(read), None) => (read.reply)(Err(self.missing(&read.envelope))),
-            (Request::Write(write), None) => write.reply.finish(Err(self.missing(&write.envelope))),
+            (Request::Read(read), None) => (read.reply)(Err(self.missing(&read.request_ctx))),
+            (Request::Write(write), None) => {
+                write.reply.finish(Err(self.missing(&write.request_ctx)))
+            }
         }
     }
 

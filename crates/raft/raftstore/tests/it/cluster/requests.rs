@@ -50,7 +50,7 @@ impl Cluster {
         let name = requests.iter().map(show::request).collect::<Vec<_>>();
         let (reply, outcome) = self.waiting(name.join(", "));
         let command = WriteCommand {
-            envelope: context,
+            request_ctx: context,
             requests,
             one_pc: false,
             reply,
@@ -78,7 +78,7 @@ impl Cluster {
         let (slot, transcript, name) = (found.clone(), self.transcript.clone(), key.to_owned());
         let engine = self.nodes[&store_id].engine.clone();
         let read = ReadCommand {
-            envelope: self.request_context(store_id, region_id),
+            request_ctx: self.request_context(store_id, region_id),
             start_ts: 0,
             reply: Box::new(move |view| {
                 let key = keys::data_key(name.as_bytes());
@@ -126,7 +126,7 @@ impl Cluster {
         request.mut_prepare_merge().set_target(target);
         let (reply, outcome) = self.waiting("PrepareMerge".to_owned());
         let command = AdminCommand {
-            envelope: self.request_context(store_id, source),
+            request_ctx: self.request_context(store_id, source),
             request,
             reply,
         };
@@ -147,7 +147,7 @@ impl Cluster {
     ) -> Arc<Mutex<Outcome>> {
         let (reply, outcome) = self.waiting(format!("{:?}", request.get_cmd_type()));
         let command = AdminCommand {
-            envelope: self.request_context(store_id, region_id),
+            request_ctx: self.request_context(store_id, region_id),
             request,
             reply,
         };
