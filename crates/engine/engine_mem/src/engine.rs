@@ -5,17 +5,20 @@
 
 use std::fs::File;
 use std::ops::Bound;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use engine_traits::{
-    BatchChanges, Cf, CfStats, CompactionFilterFactory, EmptySpans, EngineStats, Error,
-    IterOptions, Iterable, KvEngine, Peekable, RangeLatches, ReadOptions, Result, Snapshot,
-    SnapshotSpans, Verdict, WalBypassState, WriteBatch, WriteOptions, WritePressure,
+    BatchChanges, Cf, CfStats, CompactionFilterFactory, Compression, CorruptFile, EmptySpans,
+    EngineIterator, EngineStats, EntryVisitor, Error, FileWriter, IterOptions, Iterable, KvEngine,
+    Peekable, RangeLatches, ReadOptions, Result, Snapshot, SnapshotSpans, Verdict, WalBypassState,
+    WriteBatch, WriteOptions, WritePressure,
 };
 use parking_lot::RwLock;
 
 use crate::batch::{MemWriteBatch, Op};
+use crate::ingest_file;
 use crate::iterator::MemIterator;
 use crate::log::Log;
 use crate::versions::{Bytes, Horizon, Versioned};
@@ -371,7 +374,7 @@ impl KvEngine for MemEngine {
 
         let shared = &self.shared;
         let deleted: Vec<_> = batch.ops.iter().filter_map(Op::deleted_range).collect();
-        let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch_deletions(&deleted));
+        let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch(&deleted));
 
         let mut changed_keys = BatchChanges::default();
         for op in &batch.ops {
@@ -433,6 +436,80 @@ impl KvEngine for MemEngine {
     /// There are no files, so none lies inside the range.
     fn delete_files_in_range(&self, _cf: Cf, _start: &[u8], _end: &[u8]) -> Result<()> {
         Ok(())
+    }
+
+    fn write_file(
+        &self,
+        _cf: Cf,
+        path: &Path,
+        entries: &mut impl EngineIterator,
+        max_bytes: u64,
+    ) -> Result<()> {
+        ingest_file::write(path, entries, max_bytes)?;
+        self.check_disk()
+    }
+
+    fn create_file(
+        &self,
+        _cf: Cf,
+        path: &Path,
+        _compression: Compression,
+    ) -> Result<Box<dyn FileWriter>> {
+        Ok(ingest_file::Writer::new(path))
+    }
+
+    fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
+        let mut goes_on = true;
+        ingest_file::read(path, |key, value| {
+            if let Some(value) = value.filter(|_| goes_on && key >= start) {
+                goes_on = visit(key, value);
+            }
+        })
+    }
+
+    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
+        let mut batch = self.write_batch();
+        for path in files {
+            ingest_file::read(path, |key, value| match value {
+                Some(value) => batch.put(cf, key, value),
+                None => batch.delete(cf, key),
+            })?;
+        }
+        self.write(batch, &WriteOptions::SYNCED)
+    }
+
+    fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
+        let mut within = true;
+        for path in files {
+            ingest_file::read(path, |key, _| within &= start <= key && key < end)?;
+        }
+        Ok(within)
+    }
+
+    fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let mut bounds: Option<(Vec<u8>, Vec<u8>)> = None;
+
+        for path in files {
+            self.read_file(path, b"", &mut |key, _| {
+                let (first, last) = bounds.get_or_insert_with(|| (key.to_vec(), key.to_vec()));
+
+                if key < first.as_slice() {
+                    key.clone_into(first);
+                } else if key > last.as_slice() {
+                    key.clone_into(last);
+                }
+                true
+            })?;
+        }
+        Ok(bounds)
+    }
+
+    fn corrupt_files(&self) -> Vec<CorruptFile> {
+        Vec::new()
+    }
+
+    fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
+        self.delete_files_in_range(file.cf, &file.range.start, &file.range.end)
     }
 
     fn sync_file(&self, _file: &File) -> Result<()> {

@@ -3,6 +3,7 @@
 
 mod batch;
 mod engine;
+mod ingest_file;
 mod iterator;
 mod log;
 mod versions;

@@ -225,7 +225,7 @@ impl KvEngine for RocksEngine {
         }
 
         let deleted = &batch.deleted_ranges;
-        let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch_deletions(deleted));
+        let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch(deleted));
 
         let database = &self.database;
         let changed_keys = batch.changed_keys.clone();

@@ -10,7 +10,6 @@ use crate::{
     BlobGc, Cf, CompactionEstimate, CompactionFilterFactory, Compression, CorruptFile, EngineRange,
     EngineStats, EntryVisitor, Error, FileWriter, IterOptions, NewerEntries, RangeLatches,
     ReadOptions, Result, SpaceNeed, WalBypassState, WriteBatch, WriteOptions, WritePressure,
-    plain_file,
 };
 
 /// Point reads.
@@ -215,15 +214,8 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// The errors of [`KvEngine::write`]. After [`Error::NoSpace`], `batch` is unchanged; after any
-    /// other result its content is unspecified. An engine that cannot preserve the batch returns
-    /// [`Error::Io`] instead of [`Error::NoSpace`].
-    fn write_or_keep(&self, batch: &mut Self::WriteBatch, opts: &WriteOptions) -> Result<()> {
-        let taken = std::mem::replace(batch, self.write_batch());
-        self.write(taken, opts).map_err(|error| match error {
-            Error::NoSpace(reason) => Error::Io(reason),
-            error => error,
-        })
-    }
+    /// other result its content is unspecified.
+    fn write_or_keep(&self, batch: &mut Self::WriteBatch, opts: &WriteOptions) -> Result<()>;
 
     /// Makes every earlier write that used the WAL durable.
     ///
@@ -268,15 +260,11 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// [`Error::InvalidArgument`] if an entry is too large; any error of `entries`.
     fn write_file(
         &self,
-        _cf: Cf,
+        cf: Cf,
         path: &Path,
         entries: &mut impl EngineIterator,
         max_bytes: u64,
-    ) -> Result<()> {
-        plain_file::write(path, entries, max_bytes)?;
-        let file = File::open(path).map_err(|error| plain_file::failed(path, &error))?;
-        self.sync_file(&file)
-    }
+    ) -> Result<()>;
 
     /// Creates a file for [`ingest`](Self::ingest) into `cf`, in a format that TiKV reads if the
     /// engine is RocksDB.
@@ -285,26 +273,17 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// [`Error::Io`] or [`Error::NoSpace`] if the file cannot be created.
     fn create_file(
         &self,
-        _cf: Cf,
+        cf: Cf,
         path: &Path,
-        _compression: Compression,
-    ) -> Result<Box<dyn FileWriter>> {
-        Ok(plain_file::Writer::new(path))
-    }
+        compression: Compression,
+    ) -> Result<Box<dyn FileWriter>>;
 
     /// Passes the entries of a file to `visit` in key order, from `start` on. Deletions are left
     /// out. The file's directory must be writable.
     ///
     /// # Errors
     /// [`Error::Io`] if the file cannot be read; [`Error::Corruption`] if it is malformed.
-    fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
-        let mut goes_on = true;
-        plain_file::read(path, |key, value| {
-            if let Some(value) = value.filter(|_| goes_on && key >= start) {
-                goes_on = visit(key, value);
-            }
-        })
-    }
+    fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()>;
 
     /// Ingests the entries of `files` into `cf` durably, as if they were written now. The files
     /// must not overlap, and are left in place. Their checksums are verified first.
@@ -312,52 +291,21 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// # Errors
     /// [`Error::Io`] if a file cannot be read, [`Error::Corruption`] if it is malformed, and the
     /// errors of [`KvEngine::write`]. After an error, some files may have been ingested.
-    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
-        let mut batch = self.write_batch();
-        for path in files {
-            plain_file::read(path, |key, value| match value {
-                Some(value) => batch.put(cf, key, value),
-                None => batch.delete(cf, key),
-            })?;
-        }
-        self.write(batch, &WriteOptions::SYNCED)
-    }
+    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()>;
 
     /// Returns whether all entries of `files` lie in `[start, end)`, without ingesting them. It
     /// also verifies their checksums.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read; [`Error::Corruption`] if it is malformed.
-    fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
-        let mut within = true;
-        for path in files {
-            plain_file::read(path, |key, _| within &= start <= key && key < end)?;
-        }
-        Ok(within)
-    }
+    fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool>;
 
     /// Returns the first and the last key of all `files`, or `None` if they have no entry. It also
-    /// verifies their checksums. The default uses [`KvEngine::read_file`], and so misses deletions.
+    /// verifies their checksums.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read; [`Error::Corruption`] if it is malformed.
-    fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
-        let mut bounds: Option<(Vec<u8>, Vec<u8>)> = None;
-
-        for path in files {
-            self.read_file(path, b"", &mut |key, _| {
-                let (first, last) = bounds.get_or_insert_with(|| (key.to_vec(), key.to_vec()));
-
-                if key < first.as_slice() {
-                    key.clone_into(first);
-                } else if key > last.as_slice() {
-                    key.clone_into(last);
-                }
-                true
-            })?;
-        }
-        Ok(bounds)
-    }
+    fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>>;
 
     /// Makes a file outside the engine as durable as the engine's synced writes. An in-memory
     /// engine does not need to sync it.
@@ -411,9 +359,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
 
     /// Returns the engine's progress while it has chosen to write past its WAL. A sync then has to
     /// flush the memtables, so a caller that can wait for the next flush should do that instead.
-    fn wal_bypass(&self) -> Option<WalBypassState> {
-        None
-    }
+    fn wal_bypass(&self) -> Option<WalBypassState>;
 
     /// Starts or stops the garbage collection of blob files, depending on how much garbage they
     /// have. It may block. While the result is `Running`, the next call must follow soon.
@@ -436,9 +382,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// Returns the latches that order this engine's local writers. The engine latches the range
     /// deletions of a batch itself. The caller latches an ingest, a deletion of files, and any
     /// replacement that takes several calls.
-    fn range_latches(&self) -> &RangeLatches {
-        RangeLatches::of_wrappers()
-    }
+    fn range_latches(&self) -> &RangeLatches;
 
     /// Estimates the gain and the cost of compacting a deleted range.
     ///
@@ -455,9 +399,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
 
     /// Returns the live files in which any read or compaction has found corruption. It is cheap
     /// while there are none.
-    fn corrupt_files(&self) -> Vec<CorruptFile> {
-        Vec::new()
-    }
+    fn corrupt_files(&self) -> Vec<CorruptFile>;
 
     /// Tries to delete a corrupt file; the caller retries while the file is listed. Like
     /// [`delete_files_in_range`](Self::delete_files_in_range), it may lose any flushed entry in the
@@ -465,7 +407,5 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Error::NoSpace`] or [`Error::Io`] if the engine cannot record the deletion.
-    fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
-        self.delete_files_in_range(file.cf, &file.range.start, &file.range.end)
-    }
+    fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()>;
 }

@@ -12,7 +12,6 @@ mod file;
 mod maintenance;
 mod newer_entries;
 mod options;
-mod plain_file;
 mod pressure;
 mod range;
 mod range_latch;

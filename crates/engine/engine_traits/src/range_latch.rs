@@ -13,14 +13,10 @@
 //! A latch blocks threads, so it must not be held across an `await`. Its holder may latch parts of
 //! its ranges again, as the engine does for every range deletion. Latching any other range while
 //! holding a latch could deadlock.
-//!
-//! A program's own engine may wrap one of ours, and cannot pass on its latches. All such engines
-//! share one set instead, on which our engines latch their range deletions too. Sharing only adds
-//! conflicts. A thread takes the shared latch before that of the inner engine, never after it.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::thread::{self, ThreadId};
 
 use parking_lot::{Condvar, Mutex};
@@ -67,13 +63,6 @@ impl State {
         self.last_id
     }
 
-    fn is_held_by_this_thread(&self) -> bool {
-        let this_thread = thread::current().id();
-        self.holders
-            .values()
-            .any(|holder| holder.thread == this_thread)
-    }
-
     fn is_held_by_another_thread(&self, range: &EngineRange) -> bool {
         let this_thread = thread::current().id();
         self.holders
@@ -98,22 +87,6 @@ impl State {
 }
 
 impl RangeLatches {
-    /// Returns the latches of the engines that have none of their own.
-    pub fn of_wrappers() -> &'static RangeLatches {
-        static SHARED: LazyLock<RangeLatches> = LazyLock::new(RangeLatches::default);
-        &SHARED
-    }
-
-    /// Latches the range deletions of a batch that the engine with these latches is about to write,
-    /// also for an engine that may wrap it.
-    pub fn latch_deletions(&self, ranges: &[EngineRange]) -> (RangeLatch, Option<RangeLatch>) {
-        // A caller that holds one of these latches uses the engine directly.
-        let is_direct = self.0.state.lock().is_held_by_this_thread();
-        let of_wrapper = (!is_direct).then(|| RangeLatches::of_wrappers().latch(ranges));
-
-        (self.latch(ranges), of_wrapper)
-    }
-
     /// Latches `ranges` in all column families for a replacement. Blocks while another thread holds
     /// a latch on any part of them.
     pub fn latch(&self, ranges: &[EngineRange]) -> RangeLatch {

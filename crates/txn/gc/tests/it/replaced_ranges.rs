@@ -7,8 +7,7 @@ use concurrency_manager::SafePoint;
 use engine_mem::MemEngine;
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{
-    Cf, CompactionFilter, KvEngine, Peekable as _, RangeLatches, Verdict, WriteBatch as _,
-    WriteOptions,
+    Cf, CompactionFilter, KvEngine, Peekable as _, Verdict, WriteBatch as _, WriteOptions,
 };
 use gc::{Data, Pass};
 use tempfile::TempDir;
@@ -202,24 +201,4 @@ fn pass_skips_only_the_range_that_is_being_replaced() {
     assert!(new_pass(&engine).step(100).unwrap().is_done);
 
     assert_eq!(commit_timestamps(&engine), [15, 25, 20, 35]);
-}
-
-/// A program's engine that wraps one of ours has the default latches, which its GC pass watches.
-#[test]
-fn pass_on_a_wrapper_sees_the_range_deletions_of_the_inner_engine() {
-    fn is_seen(inner: &impl KvEngine) -> bool {
-        // No other test deletes these keys.
-        let range = b"wrapped-a".to_vec()..b"wrapped-b".to_vec();
-        let mut watch = RangeLatches::of_wrappers().watch();
-
-        let mut batch = inner.write_batch();
-        batch.delete_range(Cf::Write, &range.start, &range.end);
-        inner.write(batch, &WriteOptions::SYNCED).unwrap();
-
-        watch.take_replaced().overlaps(&range)
-    }
-
-    let directory = TempDir::new().unwrap();
-    assert!(is_seen(&open(&directory)));
-    assert!(is_seen(&MemEngine::new()));
 }

@@ -1,10 +1,11 @@
-//! The ingest file format for engines without their own: alternating keys and values, each with a
-//! 4-byte length prefix. In place of a value, the greatest length stands for a deletion.
+//! The format of the files that the engine ingests: alternating keys and values, each with a
+//! 4-byte length prefix. In place of a value, the greatest length stands for a deletion. The files
+//! are never encrypted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{EngineIterator, Error, FileWriter, Result};
+use engine_traits::{EngineIterator, Error, FileWriter, Result};
 
 /// Bytes of a length.
 const LENGTH: usize = 4;
@@ -86,6 +87,6 @@ fn part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(part)
 }
 
-pub(crate) fn failed(path: &Path, error: &std::io::Error) -> Error {
+fn failed(path: &Path, error: &std::io::Error) -> Error {
     Error::Io(format!("{}: {error}", path.display()))
 }
