@@ -140,7 +140,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
                     .then(|| storages.open_for_client(&store.policy, backend))
                     .transpose()?,
                 limiter: RateLimiter::new(runtime),
-                data_files: raftstore::data_files_of(&store.temp).clone(),
+                data_files: store.temp.data_files().clone(),
             },
             store,
             request,

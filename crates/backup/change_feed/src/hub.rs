@@ -11,7 +11,7 @@ use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
 use pd_client::PdClient;
-use raftkv::{RaftEngine, set_gap_announcer};
+use raftkv::RaftEngine;
 use runtime::{Instant, JoinHandle, Runtime};
 use storage::CausalTs;
 use txn_types::{KeyRange, TimeStamp};
@@ -83,7 +83,7 @@ impl<E: KvEngine> Hub<E> {
             parts.api_version,
             parts.runtime.clone(),
         ));
-        set_gap_announcer(&parts.engine, gaps.clone());
+        parts.engine.set_gap_announcer(gaps.clone());
 
         let hub = Hub(Arc::new(Shared {
             parts,

@@ -18,7 +18,7 @@ use engine_traits::KvEngine;
 use fail::fail_point;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use raftkv::{Unobservable, confirm_leader, observe, read_observed};
+use raftkv::Unobservable;
 use runtime::{Instant, JoinHandle, Sleep};
 use txn_types::{Key, KeyRange, TimeStamp};
 
@@ -204,7 +204,7 @@ impl<E: KvEngine> Subscriber<E> {
         let subscription = self.started.get(&id).ok_or(ended)?;
 
         let parts = self.hub.parts();
-        let snapshot = read_observed(&parts.engine, &subscription.observation);
+        let snapshot = parts.engine.read_observed(&subscription.observation);
         Ok(OldValues {
             snapshot: snapshot.map_err(End::Region)?,
             safe_point: parts.concurrency.safe_point().clone(),
@@ -423,7 +423,9 @@ impl<E: KvEngine> Subscriber<E> {
             range: request.range.clone(),
             inbox: self.inbox.clone(),
         });
-        let observed = observe(&parts.engine, request.region_id, request.version, listener);
+        let observed = parts
+            .engine
+            .observe(request.region_id, request.version, listener);
         let observed = observed.map_err(End::Region)?;
         let mut subscription =
             Subscription::new(request, observed, first_item, self.inbox.account());
@@ -506,7 +508,7 @@ impl<E: KvEngine> Subscriber<E> {
 
             let is_confirmed = subscription.is_live()
                 && !first_start.is_zero()
-                && (confirm_leader(engine, &mut subscription.observation) || assumes_lease());
+                && (engine.confirm_leader(&mut subscription.observation) || assumes_lease());
             subscription.confirmed_until = is_confirmed.then(|| first_start.prev());
 
             if is_confirmed && let Err(end) = subscription.check_large_txn(engine) {

@@ -6,7 +6,7 @@ use cluster_control::gap_records::Gap;
 use concurrency_manager::{KeySpan, SafePoint};
 use engine_traits::{Cf, KvEngine, Snapshot};
 use fail::fail_point;
-use raftkv::{Observation, Observed, RaftEngine, Unobservable, checked_snapshot};
+use raftkv::{Observation, Observed, RaftEngine, Unobservable};
 use txn_types::{Key, KeyRange, TimeStamp, user_keys_in};
 
 use crate::backdated;
@@ -225,7 +225,9 @@ impl<S: Snapshot> Subscription<S> {
             return Ok(());
         };
 
-        let snapshot = checked_snapshot(engine, &self.observation).map_err(End::Region)?;
+        let snapshot = engine
+            .checked_snapshot(&self.observation)
+            .map_err(End::Region)?;
         let first_lock = first_lock_of(&snapshot, range, start_ts)?;
 
         range.start = first_lock.ok_or(End::Region(Unobservable::LocksDestroyed))?;

@@ -15,7 +15,6 @@ use engine_traits::KvEngine;
 use kvproto::logbackuppb::FlushEvent;
 use kvproto::metapb::Region;
 use log_format::GapReport;
-use raftkv::led_regions_if_changed;
 use runtime::Instant;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -194,7 +193,8 @@ impl<E: KvEngine> Regions<E> {
 
     /// Subscribes to the regions that have no subscription.
     pub(crate) fn reconcile(&mut self, global_checkpoint: TimeStamp) {
-        if let Some(led) = led_regions_if_changed(&self.hub.parts().engine, &mut self.changes) {
+        let engine = &self.hub.parts().engine;
+        if let Some(led) = engine.led_regions_if_changed(&mut self.changes) {
             self.led = led;
             self.is_incomplete = true;
         }

@@ -9,7 +9,6 @@ use futures::{StreamExt as _, stream};
 use kv::{Modify, WriteData};
 use kvproto::import_sstpb::{ApplyRequest, ApplyResponse, KVMeta, Range, RewriteRule};
 use log_format::{Error as LogError, Piece, PieceLocation, read_piece};
-use raftkv::announce_gap;
 use txn_types::{Key, KeyRange, Write, WriteType};
 
 use crate::error::{Error, Result};
@@ -109,7 +108,7 @@ impl<E: KvEngine> Importer<E> {
 
         let ctx = request.get_context();
         let range = KeyRange::new(least, &[greatest, &[0]].concat());
-        let announced = announce_gap(&parts.engine, ctx, range).await;
+        let announced = parts.engine.announce_gap(ctx, range).await;
         let (term, announcement) = announced.map_err(Failure::Region)?;
 
         let writes = stream::iter(into_batches(modifies)).map(|modifies| {

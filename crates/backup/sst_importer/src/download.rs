@@ -12,7 +12,7 @@ use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use grpcio::RequestStream;
 use kvproto::import_sstpb::{DownloadRequest, DownloadResponse, Range};
-use raftstore::{TempFile, data_files_of};
+use raftstore::TempFile;
 
 use crate::error::{Error, Result};
 use crate::importer::Importer;
@@ -90,7 +90,7 @@ impl<E: KvEngine> Importer<E> {
         mut chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
     ) -> Result<TempFile> {
         let source = target.staged.temp_file()?;
-        let mut file = data_files_of(&target.staged).create(source.path())?;
+        let mut file = target.staged.data_files().create(source.path())?;
         let mut length = 0;
 
         while let Some(chunk) = chunks.try_next().await? {

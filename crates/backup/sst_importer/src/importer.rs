@@ -13,7 +13,7 @@ use kvproto::errorpb;
 use kvproto::import_sstpb::{SSTMeta, SetDownloadSpeedLimitRequest};
 use kvproto::kvrpcpb::Context;
 use parking_lot::Mutex;
-use raftkv::{RaftEngine, ingest_keys};
+use raftkv::RaftEngine;
 use raftstore::{SstId, StagedSsts};
 use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Instant, Runtime};
@@ -320,7 +320,7 @@ impl<E: KvEngine> Importer<E> {
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));
         let ingested = match rejected {
             Some(error) => Err(error.into()),
-            None => ingest_keys(&parts.engine, ctx, ssts, keys).await,
+            None => parts.engine.ingest(ctx, ssts, keys).await,
         };
         self.0.ingesting.fetch_sub(1, Ordering::Relaxed);
         match ingested {

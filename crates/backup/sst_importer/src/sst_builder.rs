@@ -94,6 +94,7 @@ pub(crate) const UNORDERED: &str = "keys must be in strictly ascending order";
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use data_files::DataFiles;
     use engine_mem::MemEngine;
 
     use super::*;
@@ -104,7 +105,7 @@ pub(crate) mod tests {
         meta.set_uuid(vec![7; 16]);
         Target {
             engine: MemEngine::new(),
-            staged: StagedSsts::open(dir.path().to_owned()),
+            staged: StagedSsts::open(dir.path().to_owned(), DataFiles::plain()),
             region: KeyRange::new(b"b", b"y"),
             meta,
         }

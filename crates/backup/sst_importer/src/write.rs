@@ -9,7 +9,7 @@ use grpcio::RequestStream;
 use kvproto::import_sstpb::{
     Pair, Pair_OP, RawWriteBatch, RawWriteRequest, SSTMeta, UploadRequest, WriteBatch, WriteRequest,
 };
-use raftstore::{SstId, data_files_of};
+use raftstore::SstId;
 use txn_types::{Key, TimeStamp, Write, WriteType, is_short_value};
 
 use crate::error::{Error, Result};
@@ -170,7 +170,7 @@ impl<E: KvEngine> Importer<E> {
             return Err(Error::Invalid(format!("the SST {id} is staged already")));
         }
         let temp = staged.temp_file()?;
-        let mut file = data_files_of(&staged).create(temp.path())?;
+        let mut file = staged.data_files().create(temp.path())?;
         let mut crc = crc32fast::Hasher::new();
         while let Some(request) = stream.try_next().await? {
             expect_chunk(request.has_data())?;

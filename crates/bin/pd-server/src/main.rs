@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
-use engine_rocks::{CfConfig, Role, open_engine};
+use engine_rocks::{CfConfig, RocksEngine, Role};
 use engine_traits::{Cf, KvEngine as _};
 use online_config::ReadableSize;
 use program::register_without_loss;
@@ -108,7 +108,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
     open_gate(&pd_config.security, &settings, &directory)?;
     let metadata = directory.path.join(data_dir::META);
-    let engine = open_engine(
+    let engine = RocksEngine::open_as(
         &metadata,
         &engine_config(),
         Role::Standalone,

@@ -486,6 +486,7 @@ impl KvEngine for MemEngine {
         Ok(within)
     }
 
+    /// Unlike RocksDB, this leaves out the keys that the files delete.
     fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let mut bounds: Option<(Vec<u8>, Vec<u8>)> = None;
 

@@ -45,7 +45,13 @@ pub enum Role {
     /// Data without replicas, as in [`RocksEngine::open`](crate::RocksEngine::open).
     #[default]
     Standalone,
-    /// Replicated regions, as in [`RocksEngine::open_fenced`](crate::RocksEngine::open_fenced).
+    /// Replicated regions. The directory is permanently fenced against versions without a Raft
+    /// log, which would ignore the writes that exist only there.
+    ///
+    /// Such an engine keeps accepting writes after a compaction has found a corrupt SST, because
+    /// its store replaces the affected replicas. And while it is busy, its unsynced writes bypass
+    /// the WAL. The end of the process can then lose them as a power loss would, and a sync has to
+    /// flush the memtables.
     Replicated {
         /// Values of at least this size in the default column family go to blob files. That column
         /// family then accepts no compaction filter, and the caller must call `adjust_blob_gc`

@@ -32,23 +32,8 @@ pub struct RocksEngine {
     snapshots: Arc<SnapshotCache>,
 }
 
-/// Opens the database at `path`, and all of its files through `files`.
-pub fn open_engine(
-    path: &Path,
-    config: &Config,
-    role: Role,
-    files: DataFiles,
-) -> Result<RocksEngine> {
-    let database = Arc::new(Database::open(path, config, role, files)?);
-
-    Ok(RocksEngine {
-        database,
-        snapshots: Arc::default(),
-    })
-}
-
 impl RocksEngine {
-    /// Opens the engine in a directory, creating it if there is none.
+    /// Opens the engine in a directory, creating it if there is none. Its files are not encrypted.
     ///
     /// # Errors
     /// - [`Error::Locked`] if another process has the directory open.
@@ -77,25 +62,25 @@ impl RocksEngine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        let path = path.as_ref();
-
-        open_engine(path, config, Role::Standalone, DataFiles::borrow_for(path))
+        RocksEngine::open_as(path.as_ref(), config, Role::Standalone, DataFiles::plain())
     }
 
-    /// Like [`RocksEngine::open`], but also fences the directory permanently against versions
-    /// without Raft log support. Those would ignore writes that exist only in the Raft log.
+    /// Opens the engine of a server in `role`, and all of its files through `data_files`.
     ///
-    /// Such an engine keeps accepting writes after a compaction has found a corrupt SST, because
-    /// its store replaces the affected replicas. And while it is busy, its unsynced writes bypass
-    /// the WAL. The end of the process can then lose them as a power loss would, and a sync has to
-    /// flush the memtables.
-    pub fn open_fenced(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        let path = path.as_ref();
-        let role = Role::Replicated {
-            min_blob_bytes: None,
-        };
+    /// # Errors
+    /// The errors of [`RocksEngine::open`].
+    pub fn open_as(
+        path: &Path,
+        config: &Config,
+        role: Role,
+        data_files: DataFiles,
+    ) -> Result<Self> {
+        let database = Database::open(path, config, role, data_files)?;
 
-        open_engine(path, config, role, DataFiles::borrow_for(path))
+        Ok(RocksEngine {
+            database: Arc::new(database),
+            snapshots: Arc::default(),
+        })
     }
 
     /// Returns the directory.

@@ -174,6 +174,7 @@ fn share(whole: u64, piece: u64, total: u64) -> u64 {
 mod tests {
     use std::sync::atomic::Ordering;
 
+    use data_files::DataFiles;
     use rocksdb::FlushOptions;
 
     use super::*;
@@ -192,7 +193,7 @@ mod tests {
                 directory.path(),
                 &Config::default(),
                 Role::Standalone,
-                Default::default(),
+                DataFiles::plain(),
             )
             .unwrap(),
         );

@@ -40,6 +40,6 @@ mod wal_recovery;
 pub use batch::RocksWriteBatch;
 pub use config::{CfConfig, Config};
 pub use database::{BlockCache, Role};
-pub use engine::{RocksEngine, RocksSnapshot, open_engine};
+pub use engine::{RocksEngine, RocksSnapshot};
 pub use iterator::RocksIterator;
 pub use verify::{LiveFile, verify_database};

@@ -142,6 +142,7 @@ impl SstIndexes {
 
 #[cfg(test)]
 mod tests {
+    use data_files::DataFiles;
     use rocksdb::FlushOptions;
 
     use super::*;
@@ -189,7 +190,7 @@ mod tests {
             directory.path(),
             &Config::default(),
             Role::Standalone,
-            Default::default(),
+            DataFiles::plain(),
         )
         .unwrap();
         let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write));

@@ -71,7 +71,7 @@ mod tests {
             config.writecf.max_bytes_for_level_base = ReadableSize::mb(2);
 
             let directory = TempDir::new().unwrap();
-            let files = DataFiles::default();
+            let files = DataFiles::plain();
             let table = Table {
                 database: Database::open(directory.path(), &config, Role::Standalone, files)
                     .unwrap(),

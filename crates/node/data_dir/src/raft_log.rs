@@ -5,7 +5,7 @@ use std::path::Path;
 use data_files::DataFiles;
 use engine_traits::KvEngine;
 use node_config::{Error, Result};
-use raft_log_engine::open_log;
+use raft_log_engine::DiskLog;
 
 use crate::format_mark;
 
@@ -38,6 +38,6 @@ pub(crate) fn visit_unapplied_puts(
         return Ok(());
     }
 
-    let log = open_log(&config, data_files).map_err(raft_log_error)?;
+    let log = DiskLog::open(&config, data_files).map_err(raft_log_error)?;
     raftstore::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
 }

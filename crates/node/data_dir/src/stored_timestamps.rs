@@ -174,7 +174,7 @@ mod tests {
         batch.put(cf, &keys::data_key(key.as_encoded()), value);
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
-        scan(&engine, None, &DataFiles::default(), KNOWN_MS).unwrap()
+        scan(&engine, None, &DataFiles::plain(), KNOWN_MS).unwrap()
     }
 
     #[test_case(WriteType::Put, 900 => 901; "a newer commit")]

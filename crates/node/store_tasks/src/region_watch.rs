@@ -243,6 +243,6 @@ impl<E: KvEngine, F: KvFormat> RegionWatch<E, F> {
             tracing::warn!(%error, "failed to update max_ts after an election");
             return;
         }
-        unsynced.retain(|id, term| !engine.max_ts_synced_at(*id, *term, versions[id]));
+        unsynced.retain(|id, term| !engine.max_ts_synced(*id, *term, versions[id]));
     }
 }

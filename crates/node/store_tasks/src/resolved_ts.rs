@@ -94,7 +94,7 @@ impl<E: KvEngine, F: KvFormat> ResolvedTs<E, F> {
 
         let regions = self.storage.engine();
         let broadcasts = |start_ts| self.storage.broadcast_min_commit_ts(start_ts);
-        regions.advance_resolved_ts_with(now, &broadcasts);
+        regions.advance_resolved_ts(now, &broadcasts);
 
         let safe_ts = regions.safe_ts(b"", b"");
         if !safe_ts.is_zero() {

@@ -17,7 +17,7 @@ use kvproto::raft_serverpb::PeerState;
 use pd::{Error, Result};
 use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END};
 use protobuf::Message as _;
-use raft_log_engine::{RaftLog as _, open_log};
+use raft_log_engine::{DiskLog, RaftLog as _};
 use raftstore::states;
 use runtime::Runtime;
 
@@ -103,7 +103,7 @@ fn apply_log(engine: &impl KvEngine, dir: &Path, data_files: &DataFiles) -> Resu
         dir: dir.join(member_dir::LOG),
         ..raft_log_engine::Config::default()
     };
-    let log = open_log(&config, data_files).map_err(|error| failed(&error))?;
+    let log = DiskLog::open(&config, data_files).map_err(|error| failed(&error))?;
     let applied = states::apply_state(engine, REGION).map_err(from_raft_error)?;
     let state = log.raft_state(REGION).map_err(|error| failed(&error))?;
     for index in applied.unwrap_or_default().get_applied_index() + 1

@@ -17,7 +17,7 @@ use kvproto::metapb::{Peer, Region};
 use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use pd::{PdConfig, PdInstance};
 use raft_log_engine::RaftLog;
-use raftkv::{Inbox, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
+use raftkv::{Hooks, Inbox, Pools, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
 use raftstore::{Config, Event, SnapshotFiles, old_copy, states};
 use runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use tokio::sync::watch;
@@ -139,39 +139,39 @@ impl<E: KvEngine> Member<E> {
     ///
     /// Passes on the errors of [`RaftEngine::start`].
     pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
-        let mut options = raftkv::Options::default();
-        options.data_files = Some(start.data_files);
-
         let (led, roles) = watch::channel(None);
-        let engine = RaftEngine::start_with(
-            raftkv::Start {
-                store_id: start.id,
-                engine: start.engine,
-                log: start.log,
-                config: Config {
-                    tick_interval: start.election_timeout / ELECTION_TICKS as u32,
-                    election_ticks: ELECTION_TICKS,
-                    ..Config::default()
-                },
-                max_pending_bytes: PENDING_BYTES_MAX,
-                inbox: start.inbox,
-                transport: Arc::new(ObservedTransport {
-                    transport: start.transport,
-                    led,
-                    on_quarantine: start.on_quarantine,
-                }),
-                split_ids: Arc::new(NoSplits),
-                split: SplitConfig {
-                    max_bytes: u64::MAX,
-                    max_keys: u64::MAX,
-                    ..SplitConfig::default()
-                },
-                snapshots: start.snapshots,
-                on_fatal: start.config.on_fatal.clone(),
+        let options = raftkv::Options {
+            store_id: start.id,
+            engine: start.engine,
+            log: start.log,
+            config: Config {
+                tick_interval: start.election_timeout / ELECTION_TICKS as u32,
+                election_ticks: ELECTION_TICKS,
+                ..Config::default()
             },
-            options,
-            runtime,
-        )?;
+            max_pending_bytes: PENDING_BYTES_MAX,
+            inbox: start.inbox,
+            transport: Arc::new(ObservedTransport {
+                transport: start.transport,
+                led,
+                on_quarantine: start.on_quarantine,
+            }),
+            split_ids: Arc::new(NoSplits),
+            split: SplitConfig {
+                max_bytes: u64::MAX,
+                max_keys: u64::MAX,
+                ..SplitConfig::default()
+            },
+            snapshots: start.snapshots,
+            data_files: start.data_files,
+            on_fatal: start.config.on_fatal.clone(),
+            pools: Pools::default(),
+            inline_round_max: Duration::ZERO,
+            hooks: Hooks::default(),
+            checks_invariants: false,
+        };
+        let engine = RaftEngine::start(options, runtime)?;
+
         let (stop, stopped) = shutdown_pair();
         let (instance, seen) = watch::channel(None);
         let lead = LeaderTask {

@@ -19,6 +19,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use data_files::DataFiles;
 use kvproto_core::eraftpb::Entry;
 use kvproto_core::raft_serverpb::RaftLocalState;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog};
@@ -81,7 +82,7 @@ fn open(home: &Path, name: &str) -> anyhow::Result<DiskLog> {
         dir: home.join(name),
         ..Config::default()
     };
-    Ok(DiskLog::open(&config)?)
+    Ok(DiskLog::open(&config, &DataFiles::plain())?)
 }
 
 /// Returns a batch with an entry and a Raft state for each region, as a store writes them.

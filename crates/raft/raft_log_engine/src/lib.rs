@@ -16,7 +16,7 @@ mod timed;
 
 pub use batch::{LogBatch, LogChange};
 pub use cached::CachedLog;
-pub use disk::{Config, DiskLog, LogOwner, open_log, remove_log, verify_log};
+pub use disk::{Config, DiskLog, LogOwner, remove_log, verify_log};
 pub use error::{Error, Result};
 pub use memory::MemoryLog;
 pub use raft_log::{Durability, RaftLog};

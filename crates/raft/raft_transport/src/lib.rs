@@ -11,8 +11,8 @@ mod socket_poller;
 mod store_liveness;
 
 pub use client::{
-    Addresses, ConnectionSettings, Links, NoAddress, RaftClient, RaftReports, SnapshotEnd,
-    SnapshotLimits, Socket, Sockets, client_with_links, send_all,
+    Addresses, Carrier, ConnectionSettings, Links, NoAddress, RaftClient, RaftReports, SnapshotEnd,
+    SnapshotLimits, Socket, Sockets,
 };
 pub use identity::{CLUSTER_HEADER, ServiceIdentity};
 pub use link::{Frame, FrameDecoder, FrameError, LinkListener, ListenerOptions, fallbacks};
@@ -20,5 +20,5 @@ pub use receiver::{
     InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox, SnapshotPart, queued_bytes,
     snapshot_time_max,
 };
-pub use service::{RaftService, reject_stream, set_data_files, set_gate};
-pub use store_liveness::{BYTES, gated_liveness_service, liveness_service};
+pub use service::{RaftService, reject_stream};
+pub use store_liveness::{BYTES, liveness_service};

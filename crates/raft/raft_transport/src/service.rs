@@ -28,22 +28,6 @@ pub struct RaftService {
     messages: Option<Arc<RaftReceiver>>,
     snapshots: Option<Arc<SnapshotReceiver>>,
     gate: Gate,
-    data_files: DataFiles,
-}
-
-/// Makes `service` write snapshots through `data_files`. It must precede
-/// [`RaftService::with_snapshot_inbox`].
-pub fn set_data_files(service: &mut RaftService, data_files: DataFiles) {
-    assert!(
-        service.snapshots.is_none(),
-        "snapshots are received already"
-    );
-    service.data_files = data_files;
-}
-
-/// Makes `service` end the stream of a caller that loses the right to it.
-pub fn set_gate(service: &mut RaftService, gate: Gate) {
-    service.gate = gate;
 }
 
 impl RaftService {
@@ -55,8 +39,14 @@ impl RaftService {
             messages: None,
             snapshots: None,
             gate: Gate::default(),
-            data_files: DataFiles::default(),
         }
+    }
+
+    /// Ends the stream of a caller as soon as `gate` revokes its right to it.
+    #[must_use]
+    pub fn with_gate(mut self, gate: Gate) -> Self {
+        self.gate = gate;
+        self
     }
 
     /// Passes Raft messages from other stores to `inbox`. Without one, `Raft` and `BatchRaft` are
@@ -67,8 +57,8 @@ impl RaftService {
         self
     }
 
-    /// Passes snapshots from other stores to `inbox`. Their files are written to `dir`, which is
-    /// emptied now. Without an inbox, `Snapshot` is `UNIMPLEMENTED`.
+    /// Passes snapshots from other stores to `inbox`. Their files are written through `data_files`
+    /// to `dir`, which is emptied now. Without an inbox, `Snapshot` is `UNIMPLEMENTED`.
     ///
     /// # Errors
     ///
@@ -77,9 +67,9 @@ impl RaftService {
         mut self,
         inbox: Arc<dyn SnapshotInbox>,
         dir: PathBuf,
+        data_files: DataFiles,
         runtime: &Runtime,
     ) -> io::Result<Self> {
-        let data_files = self.data_files.clone();
         let receiver =
             SnapshotReceiver::new(inbox, self.identity, dir, data_files, runtime.clone())?;
         self.snapshots = Some(Arc::new(receiver));

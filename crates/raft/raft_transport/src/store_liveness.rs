@@ -60,18 +60,9 @@ const HEARTBEAT: Method<Vec<u8>, Vec<u8>> = Method {
 };
 
 /// Returns the gRPC service that responds to liveness heartbeats from other stores of the cluster.
+/// It ends the stream of a caller as soon as `gate` revokes its right to it.
 #[must_use]
 pub fn liveness_service(
-    liveness: Arc<Liveness>,
-    identity: ServiceIdentity,
-    clock: Clock,
-) -> Service {
-    gated_liveness_service(liveness, identity, clock, Gate::default())
-}
-
-/// Like [`liveness_service`], but ends the stream of a caller that loses the right to it.
-#[must_use]
-pub fn gated_liveness_service(
     liveness: Arc<Liveness>,
     identity: ServiceIdentity,
     clock: Clock,

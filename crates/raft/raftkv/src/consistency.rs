@@ -11,7 +11,7 @@ use crate::engine::RaftEngine;
 
 impl<E: KvEngine> RaftEngine<E> {
     /// Compares the replicas of a region that this store leads. Each of them passes `context` to
-    /// its [hasher](crate::Options::hasher). A replica that differs from a majority of the voters
+    /// its [hasher](crate::Hooks::hasher). A replica that differs from a majority of the voters
     /// is quarantined.
     ///
     /// # Errors

@@ -62,7 +62,9 @@ use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests}
 ///
 /// ```
 /// use std::sync::Arc;
+/// use std::time::Duration;
 ///
+/// use data_files::DataFiles;
 /// use engine_mem::MemEngine;
 /// use engine_traits::{Cf, KvEngine as _, WriteOptions};
 /// use futures::future::{BoxFuture, FutureExt as _, ready};
@@ -70,7 +72,8 @@ use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests}
 /// use kvproto::metapb::Region;
 /// use kvproto::raft_serverpb::RaftMessage;
 /// use raft_log_engine::MemoryLog;
-/// use raftkv::{Inbox, RaftEngine, SplitConfig, SplitId, SplitIds, Start, Transport};
+/// use raftkv::{Hooks, Inbox, Options, Pools, RaftEngine, SplitConfig};
+/// use raftkv::{SplitId, SplitIds, Transport};
 /// use raftstore::{Config, SnapshotFiles, states};
 /// use runtime::Stepper;
 /// use txn_types::Key;
@@ -98,7 +101,7 @@ use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests}
 ///
 /// let snapshots = tempfile::tempdir().unwrap();
 /// let stepper = Stepper::new(0);
-/// let start = Start {
+/// let options = Options {
 ///     store_id: 1,
 ///     engine: data,
 ///     log: MemoryLog::default(),
@@ -109,9 +112,14 @@ use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests}
 ///     split_ids: Arc::new(Standalone),
 ///     split: SplitConfig::default(),
 ///     snapshots: snapshots.path().to_owned(),
+///     data_files: DataFiles::plain(),
 ///     on_fatal: Arc::new(|reason: &str| panic!("{reason}")),
+///     pools: Pools::default(),
+///     inline_round_max: Duration::ZERO,
+///     hooks: Hooks::default(),
+///     checks_invariants: false,
 /// };
-/// let engine = RaftEngine::start(start, &stepper.runtime()).unwrap();
+/// let engine = RaftEngine::start(options, &stepper.runtime()).unwrap();
 ///
 /// // The write completes when it has been committed and applied.
 /// let key = Key::from_raw(b"key");
@@ -207,15 +215,12 @@ impl<E: KvEngine> RaftEngine<E> {
 
     /// Records that the store has fetched a timestamp from PD and updated `max_ts` since the
     /// region's leader was elected in `term`. See [`kv::Snapshot::max_ts_synced`].
-    pub fn max_ts_synced(&self, region_id: u64, term: u64) {
-        self.inner.regions.max_ts_synced(region_id, term);
-    }
-
-    /// Like [`max_ts_synced`](Self::max_ts_synced), for a sync that began when the region had the
-    /// epoch version `version`. Returns `false` if a merge may have made another one necessary.
-    pub fn max_ts_synced_at(&self, region_id: u64, term: u64, version: u64) -> bool {
+    ///
+    /// `version` is the region's epoch version from before the sync. Returns `false` if a merge
+    /// may have made another sync necessary.
+    pub fn max_ts_synced(&self, region_id: u64, term: u64, version: u64) -> bool {
         let stamp = RegionStamp { term, version };
-        self.inner.regions.max_ts_synced_at(region_id, stamp)
+        self.inner.regions.max_ts_synced(region_id, stamp)
     }
 
     /// Transfers the leadership of a region, with its in-memory locks, to the peer `peer_id`. `Ok`

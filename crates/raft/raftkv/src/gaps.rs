@@ -63,23 +63,6 @@ pub trait GapAnnouncer: Send + Sync {
     fn backdated_keys(&self, modifies: &[Modify]) -> Option<KeyRange>;
 }
 
-/// Sets the announcer of a store. Only the first call has an effect.
-pub fn set_gap_announcer<E: KvEngine>(engine: &RaftEngine<E>, announcer: Arc<dyn GapAnnouncer>) {
-    let _ = engine.inner.gap_announcer.set(announcer);
-}
-
-/// Announces writes of old versions, which no resolved timestamp has waited for. The caller
-/// proposes them only in the returned term, and awaits the announcement afterwards.
-pub async fn announce_gap<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    ctx: &Context,
-    range: KeyRange,
-) -> Result<(NonZeroU64, Announcement)> {
-    engine
-        .announce_in_region(ctx, range, GapCause::RangeWrite)
-        .await
-}
-
 /// Returns the keys that an SST declares. The end counts as inclusive whatever the SST says: a
 /// client may put in the last key that a download has returned.
 fn declared_range(sst: &SSTMeta) -> KeyRange {
@@ -103,6 +86,24 @@ fn encoded_keys_between(start: &Key, end: &Key) -> Option<KeyRange> {
 }
 
 impl<E: KvEngine> RaftEngine<E> {
+    /// Sets the announcer of a store. Only the first call has an effect.
+    ///
+    /// It cannot be an option of the start, because the announcer needs the running engine.
+    pub fn set_gap_announcer(&self, announcer: Arc<dyn GapAnnouncer>) {
+        self.inner.gap_announcer.get_or_init(|| announcer);
+    }
+
+    /// Announces writes of old versions, which no resolved timestamp has waited for. The caller
+    /// proposes them only in the returned term, and awaits the announcement afterwards.
+    pub async fn announce_gap(
+        &self,
+        ctx: &Context,
+        range: KeyRange,
+    ) -> Result<(NonZeroU64, Announcement)> {
+        self.announce_in_region(ctx, range, GapCause::RangeWrite)
+            .await
+    }
+
     /// Returns the range that a write deletes or backdates, if that must be announced.
     pub(crate) fn gap_of_write(&self, modifies: &[Modify]) -> Option<KeyRange> {
         let announcer = self.inner.gap_announcer.get()?;

@@ -17,7 +17,6 @@ use txn_types::KeyRange;
 
 use crate::commands::Command;
 use crate::engine::RaftEngine;
-use crate::gaps::announce_gap;
 use crate::regions::Regions;
 
 /// A replica of this store.
@@ -52,39 +51,13 @@ fn undetermined() -> kv::Error {
     region_error::undetermined_result("the ingest has no result").into()
 }
 
-/// Like [`RaftEngine::ingest`], with the `keys` that the files really have. A client may declare
-/// any range within the region.
-pub fn ingest_keys<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    ctx: Context,
-    ssts: Vec<SSTMeta>,
-    keys: Option<KeyRange>,
-) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-    let Some(declared) = engine.gap_of_ingest(&ssts) else {
-        return Either::Left(engine.submit_ingest(ctx, ssts, None));
-    };
-    let range = keys.unwrap_or(declared);
-
-    // The task outlives a caller that gives up, because the ingest does too.
-    let spawner = &engine.inner.spawner;
-    let engine = engine.clone();
-    let task = spawner.spawn(async move {
-        let (term, announcement) = announce_gap(&engine, &ctx, range).await?;
-
-        let ingested = engine.submit_ingest(ctx, ssts, Some(term));
-        drop(engine);
-        let result = ingested.await;
-
-        announcement.await;
-        result
-    });
-    Either::Right(task.map(|ended| ended.unwrap_or_else(|_| Err(undetermined()))))
-}
-
 impl<E: KvEngine> RaftEngine<E> {
     /// Ingests SSTs that are staged on every replica of a region that this store leads. The store
-    /// needs [`Options::staged_ssts`](crate::Options::staged_ssts). Watches and log backups learn
-    /// only of the keys in the ranges that the SSTs declare.
+    /// needs [`Hooks::staged_ssts`](crate::Hooks::staged_ssts).
+    ///
+    /// Watches and log backups learn of `keys`, which are those that the files really have. Without
+    /// them they learn of the ranges that the SSTs declare, and a client may declare any range
+    /// within the region.
     ///
     /// # Errors
     ///
@@ -95,8 +68,26 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         ctx: Context,
         ssts: Vec<SSTMeta>,
+        keys: Option<KeyRange>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        ingest_keys(self, ctx, ssts, None)
+        let Some(declared) = self.gap_of_ingest(&ssts) else {
+            return Either::Left(self.submit_ingest(ctx, ssts, None));
+        };
+        let range = keys.unwrap_or(declared);
+
+        // The task outlives a caller that gives up, because the ingest does too.
+        let engine = self.clone();
+        let task = self.inner.spawner.spawn(async move {
+            let (term, announcement) = engine.announce_gap(&ctx, range).await?;
+
+            let ingested = engine.submit_ingest(ctx, ssts, Some(term));
+            drop(engine);
+            let result = ingested.await;
+
+            announcement.await;
+            result
+        });
+        Either::Right(task.map(|ended| ended.unwrap_or_else(|_| Err(undetermined()))))
     }
 
     /// With a `term`, the ingest is rejected in any other.

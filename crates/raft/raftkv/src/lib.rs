@@ -42,16 +42,12 @@ mod write;
 
 pub use engine::RaftEngine;
 pub use environment::{SplitId, SplitIds, Transport};
-pub use gaps::{Announcement, GapAnnouncer, GapCause, announce_gap, set_gap_announcer};
+pub use gaps::{Announcement, GapAnnouncer, GapCause};
 pub use inbox::Inbox;
-pub use ingest::{Replica, ingest_keys};
+pub use ingest::Replica;
 pub use leadership::Leading;
 pub use network::send_snapshot;
-pub use observation::{
-    Observation, Observed, RegionListener, Unobservable, checked_snapshot, confirm_leader,
-    led_regions_if_changed, observe, read_observed,
-};
-pub use options::{Options, Pools};
+pub use observation::{Observation, Observed, RegionListener, Unobservable};
+pub use options::{Hooks, Options, Pools};
 pub use split_check::SplitConfig;
-pub use start::Start;
 pub use traffic::LoadThresholds;

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use data_files::File;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::{InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotInbox};
-use raftstore::{SnapshotFiles, open_snapshot_file};
+use raftstore::SnapshotFiles;
 
 use crate::Inbox;
 
@@ -47,7 +47,9 @@ impl SnapshotInbox for Inbox {
         files: raft_transport::SnapshotFiles,
     ) -> Result<(), InboxFull> {
         let paths = files.paths().to_vec();
-        let files = SnapshotFiles::new(paths, files);
+        let data_files = files.data_files().clone();
+        let files = SnapshotFiles::new(paths, data_files, files);
+
         // The result is not needed: the region itself responds to the sender.
         drop(Inbox::receive_snapshot(self, message, files));
         Ok(())
@@ -77,7 +79,7 @@ impl Joined {
         while let Some(path) = self.files.paths().get(self.opened) {
             self.opened += 1;
             if let Some(path) = path {
-                let file = open_snapshot_file(&self.files, path)?;
+                let file = self.files.open(path)?;
                 return Ok(Some(self.open.insert(file)));
             }
         }
@@ -123,6 +125,8 @@ impl Seek for Joined {
 
 #[cfg(test)]
 mod tests {
+    use data_files::DataFiles;
+
     use super::*;
 
     #[test]
@@ -134,7 +138,7 @@ mod tests {
             Some(path)
         };
         let paths = vec![None, file("lock"), None, file("write"), None];
-        let mut joined = Joined::new(SnapshotFiles::new(paths, ()));
+        let mut joined = Joined::new(SnapshotFiles::new(paths, DataFiles::plain(), ()));
         let content = "lockwrite";
         for from in (0..=content.len()).chain([0]) {
             joined.seek(SeekFrom::Start(from as u64)).unwrap();

@@ -138,10 +138,9 @@ impl Listeners {
     }
 }
 
-/// Passes each applied command to the store's own consumers, and then to the caller's observer.
+/// Passes each applied command to the store's own consumers.
 pub(crate) struct Dispatcher {
     pub(crate) regions: Arc<Regions>,
-    pub(crate) next: Option<Arc<dyn ApplyObserver>>,
 }
 
 impl ApplyObserver for Dispatcher {
@@ -153,10 +152,6 @@ impl ApplyObserver for Dispatcher {
             .lock_trackers
             .apply(applied.region.get_id(), requests);
         regions.listeners.applied(applied);
-
-        if let Some(next) = &self.next {
-            next.applied(applied);
-        }
     }
 }
 
@@ -236,118 +231,115 @@ pub struct Observed<S> {
     pub applied_index: u64,
 }
 
-/// Starts to observe a region at an epoch version. It may read from disk.
-pub fn observe<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    region_id: u64,
-    version: u64,
-    listener: Box<dyn RegionListener>,
-) -> Result<Observed<E::Snapshot>, Unobservable> {
-    let regions = &engine.inner.regions;
+impl<E: KvEngine> RaftEngine<E> {
+    /// Starts to observe a region at an epoch version. It may read from disk.
+    pub fn observe(
+        &self,
+        region_id: u64,
+        version: u64,
+        listener: Box<dyn RegionListener>,
+    ) -> Result<Observed<E::Snapshot>, Unobservable> {
+        let regions = &self.inner.regions;
 
-    let view = regions.get(region_id).ok_or(Unobservable::RegionNotFound)?;
-    if !view.leads {
-        return Err(Unobservable::NotLeader(None));
-    }
-    if view.stamp().version != version {
-        let region = Box::new(view.region().clone());
-        return Err(Unobservable::EpochNotMatch(Some(region)));
-    }
+        let view = regions.get(region_id).ok_or(Unobservable::RegionNotFound)?;
+        if !view.leads {
+            return Err(Unobservable::NotLeader(None));
+        }
+        if view.stamp().version != version {
+            let region = Box::new(view.region().clone());
+            return Err(Unobservable::EpochNotMatch(Some(region)));
+        }
 
-    // The lease check also proves that the view is still current after the registration. So the
-    // listener learns of its replacement.
-    let observation = Observation::register(regions, view, listener);
-    if !check_lease(engine, &observation.view) {
-        return Err(Unobservable::NoLease);
-    }
+        // The lease check also proves that the view is still current after the registration. So the
+        // listener learns of its replacement.
+        let observation = Observation::register(regions, view, listener);
+        if !self.check_lease(&observation.view) {
+            return Err(Unobservable::NoLease);
+        }
 
-    let snapshot = checked_snapshot(engine, &observation)?;
-    let apply_state = states::apply_state(&snapshot, region_id).ok().flatten();
-    let apply_state = apply_state.ok_or(Unobservable::RegionNotFound)?;
+        let snapshot = self.checked_snapshot(&observation)?;
+        let apply_state = states::apply_state(&snapshot, region_id).ok().flatten();
+        let apply_state = apply_state.ok_or(Unobservable::RegionNotFound)?;
 
-    Ok(Observed {
-        observation,
-        snapshot,
-        applied_index: apply_state.get_applied_index(),
-    })
-}
-
-/// Returns whether this store still leads the observed region, and serves ordinary writes there.
-pub fn confirm_leader<E: KvEngine>(engine: &RaftEngine<E>, observation: &mut Observation) -> bool {
-    observation.refresh_view();
-
-    observation.view.is_serving() && check_lease(engine, &observation.view)
-}
-
-/// Returns the current data of the observed region, which may be ahead of the listener.
-pub fn read_observed<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    observation: &Observation,
-) -> Result<RegionSnapshot<E::Snapshot>, Unobservable> {
-    let snapshot = checked_snapshot(engine, observation)?;
-
-    let view = &observation.view;
-    let locks = observation.regions.no_locks(view.stamp());
-    Ok(RegionSnapshot::new(
-        snapshot,
-        view.bounds.clone(),
-        view.term(),
-        locks,
-    ))
-}
-
-/// Returns the regions that this store leads, unless none has changed since the call that left its
-/// count in `changes`.
-pub fn led_regions_if_changed<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    changes: &mut Option<u64>,
-) -> Option<Vec<Region>> {
-    let regions = &engine.inner.regions;
-
-    let current = Some(regions.change_count());
-    if std::mem::replace(changes, current) == current {
-        return None;
+        Ok(Observed {
+            observation,
+            snapshot,
+            applied_index: apply_state.get_applied_index(),
+        })
     }
 
-    let views = regions.listed();
-    let led = views.iter().filter(|view| view.leads);
-    Some(led.map(|view| view.region().clone()).collect())
-}
+    /// Returns whether this store still leads the observed region, and serves ordinary writes
+    /// there.
+    pub fn confirm_leader(&self, observation: &mut Observation) -> bool {
+        observation.refresh_view();
 
-/// Like `holds_lease`, but also asks for a time-based lease that has expired.
-fn check_lease<E: KvEngine>(engine: &RaftEngine<E>, view: &RegionView) -> bool {
-    let inner = &*engine.inner;
-    if view.leads && inner.holds_lease(view) {
-        return true;
+        observation.view.is_serving() && self.check_lease(&observation.view)
     }
 
-    if view.lease.needs_renewal_by(inner.clock.now()) && view.request_renewal() {
-        inner
-            .commands
-            .submit(Command::RenewLease(view.region_id), 0);
-    }
-    false
-}
+    /// Returns the current data of the observed region, which may be ahead of the listener.
+    pub fn read_observed(
+        &self,
+        observation: &Observation,
+    ) -> Result<RegionSnapshot<E::Snapshot>, Unobservable> {
+        let snapshot = self.checked_snapshot(observation)?;
 
-/// Takes a snapshot that has all data of the observed region. The engine may be ahead of the view,
-/// so the snapshot's own region state decides.
-pub fn checked_snapshot<E: KvEngine>(
-    engine: &RaftEngine<E>,
-    observation: &Observation,
-) -> Result<E::Snapshot, Unobservable> {
-    let view = &observation.view;
-    let snapshot = engine.inner.engine.snapshot();
-
-    let state = states::region_state(&snapshot, view.region_id)
-        .ok()
-        .flatten();
-    let state = state.ok_or(Unobservable::RegionNotFound)?;
-
-    if !matches!(state.get_state(), PeerState::Normal | PeerState::Merging) {
-        return Err(Unobservable::RegionNotFound);
+        let view = &observation.view;
+        let locks = observation.regions.no_locks(view.stamp());
+        Ok(RegionSnapshot::new(
+            snapshot,
+            view.bounds.clone(),
+            view.term(),
+            locks,
+        ))
     }
-    if state.get_region().get_region_epoch().get_version() != view.stamp().version {
-        return Err(Unobservable::EpochNotMatch(None));
+
+    /// Returns the regions that this store leads, unless none has changed since the call that left
+    /// its count in `changes`.
+    pub fn led_regions_if_changed(&self, changes: &mut Option<u64>) -> Option<Vec<Region>> {
+        let regions = &self.inner.regions;
+
+        let current = Some(regions.change_count());
+        if std::mem::replace(changes, current) == current {
+            return None;
+        }
+
+        let views = regions.listed();
+        let led = views.iter().filter(|view| view.leads);
+        Some(led.map(|view| view.region().clone()).collect())
     }
-    Ok(snapshot)
+
+    /// Like `holds_lease`, but also asks for a time-based lease that has expired.
+    fn check_lease(&self, view: &RegionView) -> bool {
+        let inner = &*self.inner;
+        if view.leads && inner.holds_lease(view) {
+            return true;
+        }
+
+        if view.lease.needs_renewal_by(inner.clock.now()) && view.request_renewal() {
+            inner
+                .commands
+                .submit(Command::RenewLease(view.region_id), 0);
+        }
+        false
+    }
+
+    /// Takes a snapshot that has all data of the observed region. The engine may be ahead of the
+    /// view, so the snapshot's own region state decides.
+    pub fn checked_snapshot(&self, observation: &Observation) -> Result<E::Snapshot, Unobservable> {
+        let view = &observation.view;
+        let snapshot = self.inner.engine.snapshot();
+
+        let state = states::region_state(&snapshot, view.region_id)
+            .ok()
+            .flatten();
+        let state = state.ok_or(Unobservable::RegionNotFound)?;
+
+        if !matches!(state.get_state(), PeerState::Normal | PeerState::Merging) {
+            return Err(Unobservable::RegionNotFound);
+        }
+        if state.get_region().get_region_epoch().get_version() != view.stamp().version {
+            return Err(Unobservable::EpochNotMatch(None));
+        }
+        Ok(snapshot)
+    }
 }

@@ -352,16 +352,9 @@ impl Regions {
         self.listeners.end(region_id, &Unobservable::RegionNotFound);
     }
 
-    /// Records that `max_ts` has been synced with PD since `term` began.
-    pub(crate) fn max_ts_synced(&self, region_id: u64, term: u64) {
-        if let Some(view) = self.get(region_id).filter(|view| view.term == term) {
-            view.max_ts_synced.store(true, Ordering::SeqCst);
-        }
-    }
-
-    /// Like [`max_ts_synced`](Self::max_ts_synced), if the region still has the epoch version that
-    /// it had before the sync. Returns `false` if the sync must be repeated.
-    pub(crate) fn max_ts_synced_at(&self, region_id: u64, stamp: RegionStamp) -> bool {
+    /// Records that `max_ts` has been synced with PD since the region got `stamp`. Returns `false`
+    /// if its epoch version has changed meanwhile, so that the sync must be repeated.
+    pub(crate) fn max_ts_synced(&self, region_id: u64, stamp: RegionStamp) -> bool {
         let Some(view) = self.get(region_id).filter(|view| view.term == stamp.term) else {
             return true;
         };

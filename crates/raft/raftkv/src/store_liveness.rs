@@ -5,48 +5,45 @@ use std::time::Duration;
 
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
-use liveness::{Liveness, STUCK_TIMEOUT, Watchdog};
+use liveness::{Liveness, STUCK_TIMEOUT, Settings, Transport, Watchdog};
 use raft_log_engine::RaftLog;
-use raftstore::{Store, TermRenewalHook, set_term_renewal_hook};
+use raftstore::{Store, TermRenewalHook};
 use runtime::{Instant, Shutdown};
 
 use crate::commands::{Command, CommandQueue};
-use crate::environment::Transport;
 use crate::threads::Threads;
 
 /// The KV engine can stall its writers for seconds while it compacts. Its leaders still replicate
 /// and serve reads meanwhile, so they are given up only after this time.
 const APPLY_STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts sending liveness heartbeats on a dedicated thread until `stop`, if the transport supports
-/// them. `now` is the time at which the store was opened.
+/// Starts sending liveness heartbeats on a dedicated thread until `stop`. `now` is the time at
+/// which the store was opened.
 pub(crate) fn start<E: KvEngine, L: RaftLog>(
     shards: &mut [Store<E, L>],
-    transport: &Arc<dyn Transport>,
+    heartbeats: (Settings, Arc<dyn Transport>),
     commands: &CommandQueue,
-    (now, stop): (Instant, Shutdown),
+    now: Instant,
+    stop: Shutdown,
     threads: &Threads,
-) -> raftstore::Result<Option<Arc<Liveness>>> {
-    let Some((settings, links)) = transport.liveness() else {
-        return Ok(None);
-    };
+) -> raftstore::Result<Arc<Liveness>> {
+    let (settings, links) = heartbeats;
     let incarnation = threads.runtime.rng.u64();
     let liveness = Arc::new(Liveness::new(shards[0].store_id(), incarnation, settings));
     let notify = commands.clone();
     liveness.listen(move || notify.broadcast(|| Command::Liveness));
-    set_term_renewal_hook(shards[0].meta(), renewal_by_transfer(commands.clone()));
 
     for store in shards {
         store.enable_liveness(&liveness, now)?;
     }
     let heartbeats = liveness::run(liveness.clone(), links, threads.runtime.clone(), stop);
     threads.spawn("store-liveness", heartbeats);
-    Ok(Some(liveness))
+    Ok(liveness)
 }
 
 /// A leader whose quorum lacks liveness needs a new term. A transfer keeps its in-memory locks.
-fn renewal_by_transfer(commands: CommandQueue) -> TermRenewalHook {
-    Box::new(move |region_id, peer_id| {
+pub(crate) fn renewal_by_transfer(commands: CommandQueue) -> TermRenewalHook {
+    Arc::new(move |region_id, peer_id| {
         // After a failure, the leader asks again at its next tick.
         let (responder, _response) = oneshot::channel();
 

@@ -35,8 +35,8 @@ pub use config::Config;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
 pub use meta::{
-    MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport, StoreMeta,
-    TermRenewalHook, set_term_renewal_hook, shard_of,
+    MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport, StoreHooks,
+    StoreMeta, TermRenewalHook, shard_of,
 };
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
@@ -44,10 +44,8 @@ pub use peer::{
     ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
     ReplicaProgress, ReplicaReport, SharedLease, StoreContext, TakeLocks,
 };
-pub use snapshot::{
-    MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles, open_snapshot_file,
-};
-pub use staged::{SstId, StagedSsts, TempFile, data_files_of, open_staged_ssts};
-pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work, open_shards};
+pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
+pub use staged::{SstId, StagedSsts, TempFile};
+pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};
 pub use unapplied_puts::{PutVisitor, visit_unapplied_puts};

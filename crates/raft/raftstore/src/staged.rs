@@ -127,41 +127,34 @@ impl Drop for TempFile {
     }
 }
 
-/// Like [`StagedSsts::open`], for files that are opened through `data_files`.
-pub fn open_staged_ssts(dir: PathBuf, data_files: DataFiles) -> Arc<StagedSsts> {
-    if let Err(error) = Obsolete::TempFile.remove_tree(&dir.join(TEMP)) {
-        tracing::warn!(dir = %dir.display(), %error, "failed to remove unfinished files");
-    }
-
-    for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-        let is_staged = entry.file_name().to_str().and_then(SstId::parse).is_some();
-
-        // The engine links a file while it ingests it. Any other file stays, and is reported.
-        if !is_staged && entry.path().is_file() {
-            let _ = Obsolete::IngestLink.remove(&entry.path());
-        }
-    }
-
-    Arc::new(StagedSsts {
-        dir,
-        data_files,
-        next_temp: AtomicU64::new(0),
-        state: Mutex::default(),
-    })
-}
-
-/// Returns the way to open the staged and the temporary files.
-pub fn data_files_of(staged: &StagedSsts) -> &DataFiles {
-    &staged.data_files
-}
-
 impl StagedSsts {
     /// Opens the directory, which is created with the first file, and deletes unfinished files.
     #[must_use]
-    pub fn open(dir: PathBuf) -> Arc<StagedSsts> {
-        let data_files = DataFiles::borrow_for(&dir);
+    pub fn open(dir: PathBuf, data_files: DataFiles) -> Arc<StagedSsts> {
+        if let Err(error) = Obsolete::TempFile.remove_tree(&dir.join(TEMP)) {
+            tracing::warn!(dir = %dir.display(), %error, "failed to remove unfinished files");
+        }
 
-        open_staged_ssts(dir, data_files)
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let is_staged = entry.file_name().to_str().and_then(SstId::parse).is_some();
+
+            // The engine links a file while it ingests it. Any other file stays, and is reported.
+            if !is_staged && entry.path().is_file() {
+                let _ = Obsolete::IngestLink.remove(&entry.path());
+            }
+        }
+
+        Arc::new(StagedSsts {
+            dir,
+            data_files,
+            next_temp: AtomicU64::new(0),
+            state: Mutex::default(),
+        })
+    }
+
+    /// Returns the way to open the staged and the temporary files.
+    pub fn data_files(&self) -> &DataFiles {
+        &self.data_files
     }
 
     /// Returns the path that a staged file has.
@@ -322,7 +315,7 @@ mod tests {
     fn i01_sweep_keeps_every_file_that_an_entry_may_still_name() {
         let dir = tempfile::tempdir().unwrap();
         let (staged, clock) = (
-            StagedSsts::open(dir.path().join("import")),
+            StagedSsts::open(dir.path().join("import"), DataFiles::plain()),
             VirtualClock::new(),
         );
         let [_behind, current, ahead] = [4, 5, 6].map(|version| stage(&staged, 1, version));
@@ -351,12 +344,15 @@ mod tests {
     #[test]
     fn restart_keeps_only_finished_files() {
         let dir = tempfile::tempdir().unwrap();
-        let staged = StagedSsts::open(dir.path().to_owned());
+        let staged = StagedSsts::open(dir.path().to_owned(), DataFiles::plain());
         let id = stage(&staged, 1, 1);
         let unfinished = staged.temp_file().unwrap();
         fs::write(unfinished.path(), "half").unwrap();
         fs::write(staged.path(&id).with_extension("sst.taken"), "link").unwrap();
-        assert_eq!(StagedSsts::open(dir.path().to_owned()).list(), [id]);
+        assert_eq!(
+            StagedSsts::open(dir.path().to_owned(), DataFiles::plain()).list(),
+            [id]
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

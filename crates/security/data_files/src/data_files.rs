@@ -8,11 +8,19 @@ use std::{fmt, fs};
 use crate::encryptor::{Content, Encryptor, HEADER_BYTES};
 use crate::file::File;
 
-/// Opens the files of one directory. The default is for a directory that is not encrypted.
-#[derive(Clone, Default)]
+/// Opens the files of one directory.
+///
+/// It has no default, so that code which forgets the keys does not compile, instead of writing
+/// plain text into an encrypted directory.
+#[derive(Clone)]
 pub struct DataFiles(Option<Arc<dyn Encryptor>>);
 
 impl DataFiles {
+    /// Returns the access to a directory that is not encrypted.
+    pub fn plain() -> DataFiles {
+        DataFiles(None)
+    }
+
     /// Returns the access to a directory whose files `encryptor` handles.
     pub fn encrypted(encryptor: Arc<dyn Encryptor>) -> DataFiles {
         DataFiles(Some(encryptor))

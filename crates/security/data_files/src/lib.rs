@@ -5,14 +5,12 @@ mod data_files;
 mod directory;
 mod encryptor;
 mod file;
-mod loan;
 mod removal;
 
 pub use data_files::DataFiles;
 pub use directory::{DirAccess, create_dir_durably};
 pub use encryptor::{Content, Encryptor, HEADER_BYTES, Keystream, NewHeader};
 pub use file::File;
-pub use loan::Loan;
 pub use removal::{
     INGEST_LINK_SUFFIX, Obsolete, SCRATCH_DATABASE_SUFFIX, UNFINISHED_COPY_SUFFIX, remove_if_empty,
 };

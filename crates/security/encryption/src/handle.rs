@@ -104,7 +104,7 @@ impl Encryption {
     pub fn data_files(&self) -> DataFiles {
         match self.keys {
             Some(_) => DataFiles::encrypted(Arc::new(self.clone())),
-            None => DataFiles::default(),
+            None => DataFiles::plain(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use api_version::ApiV1;
 use concurrency_manager::ConcurrencyManager;
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{KvEngine as _, WriteOptions};
 use futures::channel::mpsc::unbounded;
@@ -19,7 +20,7 @@ use lock_manager::Detector;
 use online_config::ReadableDuration;
 use parking_lot::Mutex;
 use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, RaftLog as _};
-use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
+use raftkv::{Hooks, Inbox, Options, RaftEngine, SplitConfig};
 use raftstore::{StagedSsts, states};
 use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
 use storage::Storage;
@@ -365,7 +366,9 @@ impl Cluster {
         };
         let streams = self.sizes.streams(&self.rng);
         let log = TimedLog(node.disks.log.clone(), costs.clone());
-        let start = Start {
+        let concurrency = node.next_concurrency_manager();
+        let staged = StagedSsts::open(node.disks.files.path().join("import"), DataFiles::plain());
+        let options = Options {
             store_id,
             engine: node.disks.engine.clone(),
             log: CachedLog::new(log, self.sizes.cache_bytes()),
@@ -388,11 +391,20 @@ impl Cluster {
                 ..SplitConfig::default()
             },
             snapshots: node.disks.files.path().join("snapshots"),
+            data_files: DataFiles::plain(),
             on_fatal: self.on_fatal(store_id, &incarnation),
+            pools,
+            inline_round_max: Duration::ZERO,
+            hooks: Hooks {
+                hasher: Some(healing::hasher()),
+                concurrency: Some(concurrency.clone()),
+                merge: None,
+                staged_ssts: Some(staged.clone()),
+            },
+            checks_invariants: true,
         };
-        let concurrency = node.next_concurrency_manager();
-        let staged = StagedSsts::open(node.disks.files.path().join("import"));
-        let engine = Cluster::start_engine(start, (pools, &concurrency, &staged), &runtime);
+        let engine = RaftEngine::start(options, &runtime).unwrap();
+
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
         let detector = detectors::start(self, store_id, &incarnation, &runtime);
         let gc_shutdown = garbage::remove(
@@ -435,19 +447,6 @@ impl Cluster {
             runtime,
             process,
         }));
-    }
-
-    fn start_engine(
-        start: Start<MemEngine, CachedLog<TimedLog>>,
-        (pools, concurrency, staged): (Pools, &ConcurrencyManager, &Arc<StagedSsts>),
-        runtime: &Runtime,
-    ) -> RaftEngine<MemEngine> {
-        let mut options = Options::default();
-        (options.pools, options.hasher) = (pools, Some(healing::hasher()));
-        options.concurrency = Some(concurrency.clone());
-        options.staged_ssts = Some(staged.clone());
-        options.checks_invariants = true;
-        RaftEngine::start_with(start, options, runtime).unwrap()
     }
 
     /// Picks a random mode for pessimistic locks: in-memory, pipelined or synchronous.

@@ -128,7 +128,7 @@ impl Client {
         let (cluster, mut outcome) = (&self.cluster, Reply::Unreachable);
         for _ in 0..ATTEMPTS {
             let reply = self.send_to(route.clone(), |store, ctx| {
-                let ingest = store.engine().ingest(ctx, vec![sst.clone()]);
+                let ingest = store.engine().ingest(ctx, vec![sst.clone()], None);
                 ingest.err_into().boxed()
             });
             let was_acknowledged = matches!(outcome, Reply::Response(Ok(())));

@@ -190,7 +190,7 @@ impl Group {
                 on_fatal: on_fatal.clone(),
                 ..self.config.clone()
             },
-            data_files: DataFiles::default(),
+            data_files: DataFiles::plain(),
             on_quarantine: Arc::new(move |quarantine| on_fatal(&quarantine.reason)),
             fence_requests: FenceRequests::default(),
         };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use data_files::DataFiles;
 use futures::channel::mpsc::UnboundedSender;
 use futures::future::BoxFuture;
 use futures::future::{FutureExt as _, ready};
@@ -272,7 +273,7 @@ pub(crate) fn copy_for_receiver(files: &SnapshotFiles) -> Option<SnapshotFiles> 
         std::fs::copy(&*path, &own).ok()?;
         *path = own;
     }
-    Some(SnapshotFiles::new(paths, dir))
+    Some(SnapshotFiles::new(paths, DataFiles::plain(), dir))
 }
 
 /// The transport for liveness heartbeats.

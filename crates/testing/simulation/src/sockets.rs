@@ -9,8 +9,8 @@ use futures::future::{BoxFuture, ready};
 use kvproto::tikvpb::BatchRaftMessage;
 use protobuf::Message as _;
 use raft_transport::{
-    Addresses, ConnectionSettings, Links, NoAddress, RaftClient, ServiceIdentity, SnapshotLimits,
-    Socket, Sockets,
+    Addresses, Carrier, ConnectionSettings, Links, NoAddress, RaftClient, ServiceIdentity,
+    SnapshotLimits, Socket, Sockets,
 };
 use raftkv::Inbox;
 use runtime::Shutdown;
@@ -49,7 +49,7 @@ pub(crate) fn raft_client(
         reports: Arc::new(inbox.clone()),
         snapshots: Arc::new(SnapshotLimits::new(1, 0, port.runtime.clone())),
     };
-    RaftClient::over(sockets, links)
+    RaftClient::new(links, Carrier::Sockets(sockets))
 }
 
 struct PortSockets(Port, (usize, usize));

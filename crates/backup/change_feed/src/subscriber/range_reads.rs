@@ -1,7 +1,6 @@
 //! Reads whole ranges for the log backup, one at a time: copies after gaps, and digests.
 
 use engine_traits::KvEngine;
-use raftkv::checked_snapshot;
 
 use super::Subscriber;
 use crate::event::{End, Event, RangeRead, ReadPurpose, SubscriptionId};
@@ -48,7 +47,8 @@ impl<E: KvEngine> Subscriber<E> {
     fn start_read(&mut self, id: SubscriptionId, read: RangeRead) {
         let subscription = &self.started[&id];
 
-        match checked_snapshot(&self.hub.parts().engine, &subscription.observation) {
+        let engine = &self.hub.parts().engine;
+        match engine.checked_snapshot(&subscription.observation) {
             Ok(snapshot) => {
                 let scan = IncrementalScan::of_read(snapshot, &read, subscription.kinds);
                 self.events.push((id, Event::ReadStarted(read.clone())));

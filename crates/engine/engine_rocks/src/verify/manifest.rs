@@ -192,7 +192,7 @@ mod tests {
     fn marker_covers_a_crash_on_either_side_of_the_switch_to_a_new_manifest() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
-        let tracker = Tracker::new(path, &DataFiles::default());
+        let tracker = Tracker::new(path, &DataFiles::plain());
 
         let set_current = |name: &str| fs::write(path.join(directory::CURRENT), name).unwrap();
         let sync = |name: &str, bytes: usize| {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_files::DataFiles;
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{
     BlobGc, Cf, CompactionFilter, EngineIterator as _, Error, IterOptions, Iterable as _,
@@ -16,7 +17,7 @@ use runtime::Clock;
 
 use crate::corrupt_sst::delete_corrupt_files;
 use crate::corruption::flip;
-use crate::fixture::{Directories, files, open_with_blobs, tiny};
+use crate::fixture::{Directories, files, open_replicated, open_with_blobs, tiny};
 
 /// Long enough to distinguish a hang from a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -25,7 +26,13 @@ const MIN_BLOB_BYTES: u64 = 32 << 10;
 const VALUE_BYTES: u64 = 64 << 10;
 
 fn open(path: &Path) -> RocksEngine {
-    open_with_blobs(path, &Config::default(), MIN_BLOB_BYTES).unwrap()
+    open_with_blobs(
+        path,
+        &Config::default(),
+        MIN_BLOB_BYTES,
+        &DataFiles::plain(),
+    )
+    .unwrap()
 }
 
 fn key(row: u32) -> [u8; 4] {
@@ -97,7 +104,7 @@ fn collect_garbage(engine: &RocksEngine) {
 #[test]
 fn conforms_with_every_value_in_a_blob_file() {
     let directories = Directories::new();
-    let open = || open_with_blobs(&directories.fresh(), &tiny(), 1);
+    let open = || open_with_blobs(&directories.fresh(), &tiny(), 1, &DataFiles::plain());
 
     conformance::run_reads_and_writes(|| open().unwrap(), 10);
 }
@@ -120,7 +127,7 @@ fn compactions_leave_blob_files_alone_and_an_engine_without_blobs_reads_them() {
     assert_eq!(files(&path, ".blob"), flushed);
     drop(engine);
 
-    let engine = RocksEngine::open_fenced(&path, &Config::default()).unwrap();
+    let engine = open_replicated(&path, &Config::default()).unwrap();
     flush_rows(&engine, 100..110, large_value);
     assert_eq!(files(&path, ".blob"), flushed);
     assert_has_rows(&engine, 0..110);
@@ -208,7 +215,7 @@ fn filter_is_rejected_beside_new_blobs_and_does_not_see_old_ones() {
     flush_rows(&engine, 0..10, large_value);
     drop(engine);
 
-    let engine = RocksEngine::open_fenced(&path, &Config::default()).unwrap();
+    let engine = open_replicated(&path, &Config::default()).unwrap();
     engine
         .filter_compactions(Cf::Default, Arc::new(remove_all))
         .unwrap();
@@ -269,7 +276,7 @@ fn engine_does_not_open_until_a_missing_or_truncated_blob_file_is_restored() {
             Some(bytes) => fs::write(&blob_file, &content[..bytes]).unwrap(),
         }
 
-        let error = RocksEngine::open_fenced(&path, &Config::default()).err();
+        let error = open_replicated(&path, &Config::default()).err();
         let Some(Error::Corruption(message)) = error else {
             panic!("{kept_bytes:?}: {error:?}");
         };

@@ -12,7 +12,7 @@ use engine_traits::{
 use runtime::Clock;
 
 use crate::corruption::flip;
-use crate::fixture::{Directories, files, put};
+use crate::fixture::{Directories, files, open_replicated, put};
 
 /// Long enough to distinguish a hang from a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const IN_FIRST_BLOCK: u64 = 20;
 
 fn open(path: PathBuf) -> RocksEngine {
-    let engine = RocksEngine::open_fenced(path, &Config::default()).unwrap();
+    let engine = open_replicated(path, &Config::default()).unwrap();
     let keep_all = || -> CompactionFilter { Box::new(|_, _| Verdict::Keep) };
     engine
         .filter_compactions(Cf::Default, Arc::new(keep_all))

@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use data_files::{DataFiles, HEADER_BYTES, Loan};
+use data_files::{DataFiles, HEADER_BYTES};
 use encryption::{Encryption, Layout, MasterKeyConfig, Method};
-use engine_rocks::{Config, RocksEngine};
+use engine_rocks::{Config, RocksEngine, Role};
 use engine_traits::{Cf, Error, KvEngine, Peekable, WriteBatch, WriteOptions, conformance};
 use runtime::Clock;
 use test_case::test_case;
@@ -21,8 +21,8 @@ const PAGE_BYTES: u64 = 4096;
 const TYPE_OFFSET: u64 = 6;
 const RECYCLED_TYPE: u8 = 5;
 
-/// Encrypts the engines that this thread opens below `root`, until the result is dropped.
-pub(crate) fn encrypt(root: &Path) -> Loan {
+/// Creates a master key and data keys in `root`.
+pub(crate) fn data_keys(root: &Path) -> DataFiles {
     let path = root.join("master.key");
     fs::write(&path, "a".repeat(64)).unwrap();
 
@@ -31,7 +31,11 @@ pub(crate) fn encrypt(root: &Path) -> Loan {
     config.master_key = MasterKeyConfig::File { path };
 
     let keys = Encryption::open(Layout::below(root, &[]), &config, Clock::system());
-    keys.unwrap().data_files().lend(root)
+    keys.unwrap().data_files()
+}
+
+fn open(path: &Path, config: &Config, keys: &DataFiles) -> Result<RocksEngine, Error> {
+    RocksEngine::open_as(path, config, Role::Standalone, keys.clone())
 }
 
 fn files_with_secret(directory: &Path) -> Vec<PathBuf> {
@@ -59,14 +63,14 @@ fn length(path: &Path) -> u64 {
 #[test]
 fn conforms() {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let make = || RocksEngine::open(directories.fresh(), &tiny()).unwrap();
+    let keys = data_keys(directories.root());
+    let make = || open(&directories.fresh(), &tiny(), &keys).unwrap();
 
     conformance::run_crash(make, |engine| {
         let copy = directories.fresh();
         copy_directory(engine.path(), &copy);
         drop(engine);
-        RocksEngine::open(copy, &tiny()).unwrap()
+        open(&copy, &tiny(), &keys).unwrap()
     });
 }
 
@@ -74,10 +78,10 @@ fn conforms() {
 fn plain_database_is_read_and_shows_nothing_once_it_is_compacted() {
     let directories = Directories::new();
     let path = directories.fresh();
-    let open = || open_with_blobs(&path, &tiny(), 1024).unwrap();
+    let open = |data_files: &DataFiles| open_with_blobs(&path, &tiny(), 1024, data_files).unwrap();
     let blob = [SECRET, &[7; 2048]].concat();
 
-    let engine = open();
+    let engine = open(&DataFiles::plain());
     put(&engine, SECRET, &blob);
     engine.flush(&Cf::ALL).unwrap();
     engine.compact_range(Cf::Write, Some(SECRET), None).unwrap();
@@ -85,8 +89,8 @@ fn plain_database_is_read_and_shows_nothing_once_it_is_compacted() {
     drop(engine);
     assert_ne!(files_with_secret(&path), [] as [PathBuf; 0]);
 
-    let _encrypted = encrypt(directories.root());
-    let engine = open();
+    let keys = data_keys(directories.root());
+    let engine = open(&keys);
     put(&engine, b"later", SECRET);
     engine.rewrite_blob_files().unwrap();
     for cf in Cf::ALL {
@@ -96,7 +100,7 @@ fn plain_database_is_read_and_shows_nothing_once_it_is_compacted() {
     drop(engine);
     assert_eq!(files_with_secret(&path), [] as [PathBuf; 0]);
 
-    let engine = open();
+    let engine = open(&keys);
     assert_eq!(engine.get(Cf::Default, SECRET).unwrap(), Some(blob.clone()));
     for key in [&b"in the WAL"[..], b"later", b"latest"] {
         assert_eq!(engine.get(Cf::Write, key).unwrap().unwrap(), SECRET);
@@ -112,8 +116,8 @@ fn plain_database_is_read_and_shows_nothing_once_it_is_compacted() {
 #[test]
 fn external_sst_is_encrypted_and_ingested() {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let engine = RocksEngine::open(directories.fresh(), &tiny()).unwrap();
+    let keys = data_keys(directories.root());
+    let engine = open(&directories.fresh(), &tiny(), &keys).unwrap();
     let sst = directories.fresh();
 
     let mut writer = engine
@@ -126,7 +130,7 @@ fn external_sst_is_encrypted_and_ingested() {
     // A store without these keys can ingest the content.
     let elsewhere = Directories::new();
     let plain_sst = elsewhere.fresh();
-    fs::write(&plain_sst, DataFiles::borrow_for(&sst).read(&sst).unwrap()).unwrap();
+    fs::write(&plain_sst, keys.read(&sst).unwrap()).unwrap();
     let plain_engine = RocksEngine::open(elsewhere.fresh(), &tiny()).unwrap();
 
     for (engine, sst) in [(engine, sst), (plain_engine, plain_sst)] {
@@ -138,8 +142,8 @@ fn external_sst_is_encrypted_and_ingested() {
 }
 
 /// The copy of a directory whose WAL has 20 synced writes and 80 unsynced ones, of 1 KiB each.
-fn partly_synced(directories: &Directories) -> PathBuf {
-    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+fn partly_synced(directories: &Directories, keys: &DataFiles) -> PathBuf {
+    let engine = open(&directories.fresh(), &Config::default(), keys).unwrap();
 
     for number in 0..100_u16 {
         let mut batch = engine.write_batch();
@@ -156,8 +160,8 @@ fn partly_synced(directories: &Directories) -> PathBuf {
     copy
 }
 
-fn recovered_writes(path: &Path) -> Result<Vec<u16>, Error> {
-    let engine = RocksEngine::open(path, &Config::default())?;
+fn recovered_writes(path: &Path, keys: &DataFiles) -> Result<Vec<u16>, Error> {
+    let engine = open(path, &Config::default(), keys)?;
 
     let is_there = |number: &u16| {
         engine
@@ -169,8 +173,8 @@ fn recovered_writes(path: &Path) -> Result<Vec<u16>, Error> {
 }
 
 /// Returns how many of the first writes are recovered, or `None` if the engine reports corruption.
-fn recovered_prefix(path: &Path) -> Option<usize> {
-    match recovered_writes(path) {
+fn recovered_prefix(path: &Path, keys: &DataFiles) -> Option<usize> {
+    match recovered_writes(path, keys) {
         Ok(writes) => {
             assert!(writes.iter().copied().eq(0..writes.len() as u16));
             Some(writes.len())
@@ -185,8 +189,8 @@ fn recovered_prefix(path: &Path) -> Option<usize> {
 #[test_case(4 => None; "last synced page")]
 fn lost_page_of_the_wal(page: u64) -> Option<usize> {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let path = partly_synced(&directories);
+    let keys = data_keys(directories.root());
+    let path = partly_synced(&directories, &keys);
 
     let wal = files(&path, ".log").pop().unwrap();
     overwrite(
@@ -195,21 +199,24 @@ fn lost_page_of_the_wal(page: u64) -> Option<usize> {
         &[0; PAGE_BYTES as usize],
     );
 
-    recovered_prefix(&path)
+    recovered_prefix(&path, &keys)
 }
 
 #[test]
 fn noise_with_the_type_of_a_recycled_record_ends_the_wal() {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let path = partly_synced(&directories);
+    let keys = data_keys(directories.root());
+    let path = partly_synced(&directories, &keys);
 
     let wal = files(&path, ".log").pop().unwrap();
-    let file = DataFiles::borrow_for(&wal).open_for_repair(&wal).unwrap();
+    let file = keys.open_for_repair(&wal).unwrap();
     file.write_all_at(&[RECYCLED_TYPE], 24 * 1024 + TYPE_OFFSET)
         .unwrap();
 
-    assert_eq!(recovered_writes(&path).unwrap(), Vec::from_iter(0..24));
+    assert_eq!(
+        recovered_writes(&path, &keys).unwrap(),
+        Vec::from_iter(0..24)
+    );
 }
 
 /// RocksDB reads on after the first defect, also when it only looks for a missing WAL file.
@@ -219,8 +226,8 @@ fn noise_in_the_blocks_after_a_lost_page_is_not_read_forever(
     marker: Option<&str>,
 ) -> Option<usize> {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let path = partly_synced(&directories);
+    let keys = data_keys(directories.root());
+    let path = partly_synced(&directories, &keys);
     if let Some(marker) = marker {
         fs::write(path.join("LIVE-LOG"), marker).unwrap();
     }
@@ -231,24 +238,24 @@ fn noise_in_the_blocks_after_a_lost_page_is_not_read_forever(
         HEADER_BYTES + 5 * PAGE_BYTES,
         &[0; PAGE_BYTES as usize],
     );
-    let file = DataFiles::borrow_for(&wal).open_for_repair(&wal).unwrap();
+    let file = keys.open_for_repair(&wal).unwrap();
     file.write_all_at(&[RECYCLED_TYPE], 8 * PAGE_BYTES + TYPE_OFFSET)
         .unwrap();
 
-    recovered_prefix(&path)
+    recovered_prefix(&path, &keys)
 }
 
 #[test]
 fn wal_that_ends_inside_its_encryption_header_is_empty() {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let path = partly_synced(&directories);
+    let keys = data_keys(directories.root());
+    let path = partly_synced(&directories, &keys);
 
     let wal = files(&path, ".log").pop().unwrap();
     fs::write(path.join("000099.log"), &fs::read(wal).unwrap()[..100]).unwrap();
 
     for _ in 0..2 {
-        assert_eq!(recovered_writes(&path).unwrap().len(), 100);
+        assert_eq!(recovered_writes(&path, &keys).unwrap().len(), 100);
     }
 }
 
@@ -256,25 +263,23 @@ fn wal_that_ends_inside_its_encryption_header_is_empty() {
 #[test_case(100_000)]
 fn manifest_may_end_with_pages_that_were_never_written(lost_bytes: u64) {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
-    let path = partly_synced(&directories);
+    let keys = data_keys(directories.root());
+    let path = partly_synced(&directories, &keys);
 
-    let current = DataFiles::borrow_for(&path)
-        .read(&path.join("CURRENT"))
-        .unwrap();
+    let current = keys.read(&path.join("CURRENT")).unwrap();
     let manifest = path.join(String::from_utf8(current).unwrap().trim_end());
     overwrite(&manifest, length(&manifest), &vec![0; lost_bytes as usize]);
 
-    assert_eq!(recovered_writes(&path).unwrap().len(), 100);
+    assert_eq!(recovered_writes(&path, &keys).unwrap().len(), 100);
 }
 
 #[test]
 fn corrupt_encryption_header_of_an_sst_is_corruption() {
     let directories = Directories::new();
-    let _encrypted = encrypt(directories.root());
+    let keys = data_keys(directories.root());
     let path = directories.fresh();
 
-    let engine = RocksEngine::open(&path, &tiny()).unwrap();
+    let engine = open(&path, &tiny(), &keys).unwrap();
     put(&engine, b"key", SECRET);
     engine.flush(&Cf::ALL).unwrap();
     drop(engine);
@@ -284,7 +289,7 @@ fn corrupt_encryption_header_of_an_sst_is_corruption() {
         overwrite(&sst, key_id_offset, b"????????");
     }
 
-    let read = RocksEngine::open(&path, &tiny()).and_then(|engine| engine.get(Cf::Write, b"key"));
+    let read = open(&path, &tiny(), &keys).and_then(|engine| engine.get(Cf::Write, b"key"));
     let Err(Error::Corruption(text)) = read else {
         panic!("{read:?}");
     };

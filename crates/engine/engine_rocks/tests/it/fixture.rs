@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use data_files::DataFiles;
-use engine_rocks::{CfConfig, Config, RocksEngine, Role, open_engine};
+use engine_rocks::{CfConfig, Config, RocksEngine, Role};
 use engine_traits::{Cf, KvEngine, WriteBatch, WriteOptions};
 use online_config::ReadableSize;
 use tempfile::TempDir;
@@ -111,15 +111,28 @@ pub(crate) fn contents(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files(path, "").into_iter().map(with_bytes).collect()
 }
 
-/// Opens a replicated engine with blob files, and with the keys that the test has lent.
+/// Opens a replicated engine without blob files.
+pub(crate) fn open_replicated(
+    path: impl AsRef<Path>,
+    config: &Config,
+) -> engine_traits::Result<RocksEngine> {
+    let role = Role::Replicated {
+        min_blob_bytes: None,
+    };
+
+    RocksEngine::open_as(path.as_ref(), config, role, DataFiles::plain())
+}
+
+/// Opens a replicated engine with blob files.
 pub(crate) fn open_with_blobs(
     path: &Path,
     config: &Config,
     min_blob_bytes: u64,
+    data_files: &DataFiles,
 ) -> engine_traits::Result<RocksEngine> {
     let role = Role::Replicated {
         min_blob_bytes: Some(min_blob_bytes),
     };
 
-    open_engine(path, config, role, DataFiles::borrow_for(path))
+    RocksEngine::open_as(path, config, role, data_files.clone())
 }

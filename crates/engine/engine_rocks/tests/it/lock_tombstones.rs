@@ -10,7 +10,7 @@ use engine_traits::{
 use runtime::Runtime;
 use test_case::test_case;
 
-use crate::fixture::{Directories, put};
+use crate::fixture::{Directories, open_replicated, put};
 
 type Open = fn(PathBuf, &Config) -> Result<RocksEngine, Error>;
 
@@ -38,7 +38,7 @@ fn scan(engine: &RocksEngine, max_skipped_internal: u64) -> Result<bool, Error> 
 }
 
 #[test_case(RocksEngine::open; "plain")]
-#[test_case(RocksEngine::open_fenced; "fenced")]
+#[test_case(open_replicated; "fenced")]
 fn scan_over_many_tombstones_triggers_their_removal(open: Open) {
     let directories = Directories::new();
     let engine = open(directories.fresh(), &Config::default()).unwrap();

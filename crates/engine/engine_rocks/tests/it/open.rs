@@ -6,7 +6,7 @@ use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, Error, KvEngine, Peekable};
 use rocksdb::{DB, Options};
 
-use crate::fixture::{Directories, put, tiny};
+use crate::fixture::{Directories, open_replicated, put, tiny};
 
 /// Set in the child process of the test below.
 const DIRECTORY_OF_PARENT: &str = "ENGINE_ROCKS_TEST_DIRECTORY";
@@ -184,7 +184,7 @@ fn fence_keeps_out_older_versions() {
     let mut known = families();
     assert_eq!(known.len(), Cf::ALL.len());
     for _ in 0..2 {
-        let engine = RocksEngine::open_fenced(&path, &tiny()).unwrap();
+        let engine = open_replicated(&path, &tiny()).unwrap();
         assert_eq!(engine.get(Cf::Write, b"k").unwrap().unwrap(), b"v");
         engine.flush(&Cf::ALL).unwrap();
     }

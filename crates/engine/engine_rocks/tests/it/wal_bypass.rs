@@ -10,7 +10,7 @@ use engine_traits::{
 use online_config::ReadableSize;
 use test_case::test_case;
 
-use crate::fixture::{Directories, copy_directory};
+use crate::fixture::{Directories, copy_directory, open_replicated};
 
 const VALUE: [u8; 1000] = [7; 1000];
 
@@ -45,7 +45,7 @@ fn write(engine: &RocksEngine, number: u32, options: &WriteOptions) {
 
 /// Returns an engine with `count` unsynced writes.
 fn busy_engine(directories: &Directories, count: u32) -> RocksEngine {
-    let engine = RocksEngine::open_fenced(directories.fresh(), &config()).unwrap();
+    let engine = open_replicated(directories.fresh(), &config()).unwrap();
 
     for number in 0..count {
         write(&engine, number, &WriteOptions::default());
@@ -58,7 +58,7 @@ fn busy_engine(directories: &Directories, count: u32) -> RocksEngine {
 fn recovered_prefix(directories: &Directories, engine: &RocksEngine, count: u32) -> u32 {
     let copy = directories.fresh();
     copy_directory(engine.path(), &copy);
-    let recovered = RocksEngine::open_fenced(copy, &config()).unwrap();
+    let recovered = open_replicated(copy, &config()).unwrap();
 
     let has = |number: &u32| {
         let found = Cf::ALL.map(|cf| recovered.get(cf, &number.to_be_bytes()).unwrap().is_some());
@@ -127,7 +127,7 @@ fn closed_engine_has_all_its_writes() {
     let directories = Directories::new();
     let path = busy_engine(&directories, 500).path().to_owned();
 
-    let reopened = RocksEngine::open_fenced(path, &config()).unwrap();
+    let reopened = open_replicated(path, &config()).unwrap();
     assert_eq!(recovered_prefix(&directories, &reopened, 500), 500);
 }
 
@@ -169,7 +169,7 @@ fn sync_beside_a_writer_leaves_no_hole() {
 #[test]
 fn frequent_flushes_of_locks_end_the_bypass() {
     let directories = Directories::new();
-    let engine = RocksEngine::open_fenced(directories.fresh(), &Config::default()).unwrap();
+    let engine = open_replicated(directories.fresh(), &Config::default()).unwrap();
     let unsynced = WriteOptions::default();
 
     // A flush of all column families, as a full memtable causes, leaves the bypass on.

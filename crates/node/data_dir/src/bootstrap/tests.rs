@@ -30,8 +30,7 @@ impl Cluster {
         };
         let pd_dir = tempfile::tempdir().unwrap();
         let folder = pd_dir.path().join("member");
-        let options =
-            pd_group::Options::new(config, MemEngine::new(), folder, DataFiles::default());
+        let options = pd_group::Options::new(config, MemEngine::new(), folder, DataFiles::plain());
         let server = pd_group::Server::start(options, &runtime).unwrap();
 
         let config = pd_client::Config::new(server.client_urls().to_vec());

@@ -12,9 +12,9 @@ use grpcio::Environment;
 use kv::OnFatal;
 use node_config::{Config, Error, NodeConfig, RaftEngineConfig, Result, sys};
 use pd_client::PdClient;
-use raft_log_engine::{CachedLog, LogOwner, RaftLog, TimedLog, open_log};
-use raftkv::{Inbox, Options, RaftEngine, Start};
-use raftstore::open_staged_ssts;
+use raft_log_engine::{CachedLog, DiskLog, LogOwner, RaftLog, TimedLog};
+use raftkv::{Hooks, Inbox, Options, RaftEngine};
+use raftstore::StagedSsts;
 use store_tasks::{NodeContext, PdSplitIds, RegionEvent, metrics};
 
 use super::transport::{NodeTransport, raft_client};
@@ -59,19 +59,17 @@ pub(crate) fn start(parts: RegionParts<'_>) -> Result<RaftEngine<RocksEngine>> {
         liveness: liveness(config),
     };
 
-    let staged_ssts = open_staged_ssts(data_dir.join("import"), parts.data_files.clone());
+    let staged_ssts = StagedSsts::open(data_dir.join("import"), parts.data_files.clone());
     let hasher = consistency::hasher(config, &parts.concurrency, runtime.clock.clone());
 
-    let mut options = Options::default();
-    options.pools = pools;
-    options.inline_round_max = config.max_inline_round_time().0;
-    options.concurrency = Some(parts.concurrency);
-    options.merge_hook = Some(format_mark::merge_hook(data_dir));
-    options.staged_ssts = Some(staged_ssts);
-    options.data_files = Some(parts.data_files);
-    options.hasher = Some(hasher);
+    let hooks = Hooks {
+        hasher: Some(hasher),
+        concurrency: Some(parts.concurrency),
+        merge: Some(format_mark::merge_hook(data_dir)),
+        staged_ssts: Some(staged_ssts),
+    };
 
-    let start = Start {
+    let options = Options {
         store_id: parts.identity.store_id,
         engine: parts.engine,
         log,
@@ -85,9 +83,14 @@ pub(crate) fn start(parts: RegionParts<'_>) -> Result<RaftEngine<RocksEngine>> {
         split_ids: Arc::new(PdSplitIds(parts.pd)),
         split: config.split(),
         snapshots: data_dir.join("moving"),
+        data_files: parts.data_files,
         on_fatal: parts.on_fatal,
+        pools,
+        inline_round_max: config.max_inline_round_time().0,
+        hooks,
+        checks_invariants: false,
     };
-    let engine = RaftEngine::start_with(start, options, runtime).map_err(raftstore_error)?;
+    let engine = RaftEngine::start(options, runtime).map_err(raftstore_error)?;
 
     let backlog_budget = config.memory_plan().raft_backlog();
     engine.meta().set_backlog_budget(backlog_budget);
@@ -113,7 +116,7 @@ fn open_raft_log(
         target_file_size: sizes.target_file_size,
         ..raft_log_engine::Config::default()
     };
-    let log = open_log(&log_config, &parts.data_files).map_err(raft_log_error)?;
+    let log = DiskLog::open(&log_config, &parts.data_files).map_err(raft_log_error)?;
 
     let owner = LogOwner {
         cluster_id: parts.identity.cluster_id,

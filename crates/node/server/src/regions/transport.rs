@@ -5,8 +5,7 @@ use std::sync::Arc;
 use futures::channel::mpsc::UnboundedSender;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::{
-    ConnectionSettings, Links, RaftClient, RaftReports, ServiceIdentity, SnapshotLimits,
-    client_with_links, send_all,
+    Carrier, ConnectionSettings, Links, RaftClient, RaftReports, ServiceIdentity, SnapshotLimits,
 };
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
@@ -26,7 +25,7 @@ pub(super) struct NodeTransport {
 
 impl Transport for NodeTransport {
     fn send(&self, messages: Vec<RaftMessage>) {
-        send_all(&self.client, messages);
+        self.client.send_all(messages);
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {
@@ -74,9 +73,10 @@ pub(super) fn raft_client(parts: &RegionParts<'_>, reports: Arc<dyn RaftReports>
     };
 
     if config.enable_links() && config.raftstore.store_liveness {
-        client_with_links(links, raftstore::shard_of)
+        let shard_of = raftstore::shard_of;
+        RaftClient::new(links, Carrier::Links { shard_of })
     } else {
-        RaftClient::new(links)
+        RaftClient::new(links, Carrier::Grpc)
     }
 }
 

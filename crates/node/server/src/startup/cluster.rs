@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use cluster_control::extension::Extension as _;
 use concurrency_manager::{ConcurrencyManager, LocalTso};
 use data_dir::{Identity, PdLocation, bootstrap, check_pd};
-use engine_rocks::{Role, open_engine};
+use engine_rocks::{RocksEngine, Role};
 use engine_traits::KvEngine;
 use kvproto::metapb::{Store, StoreLabel};
 use node_config::{COMPATIBLE_VERSION, Config, Result};
@@ -65,7 +65,7 @@ pub(super) async fn connect_pd(startup: &Startup<'_>) -> Result<Pd> {
 
     if endpoints.is_empty() {
         let path = startup.node.data_dir.pd();
-        let engine = open_engine(
+        let engine = RocksEngine::open_as(
             &path,
             &Config::pd_engine(),
             Role::Standalone,

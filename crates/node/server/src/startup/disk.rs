@@ -10,7 +10,7 @@ use data_dir::{
     ClusterFile, DataEncryption, Generations, check_format, format_mark, highest_id,
     raft_log_error, read_ident,
 };
-use engine_rocks::{RocksEngine, Role, open_engine, verify_database};
+use engine_rocks::{RocksEngine, Role, verify_database};
 use engine_traits::KvEngine;
 use node_config::{Config, ConfigController, Error, Result};
 use pd_group::{Host as _, verify_member_log};
@@ -92,7 +92,12 @@ fn open_rocksdb(startup: &Startup<'_>) -> Result<RocksEngine> {
         min_blob_bytes: startup.config.min_blob_bytes(),
     };
 
-    Ok(open_engine(&path, &config, role, startup.data_files())?)
+    Ok(RocksEngine::open_as(
+        &path,
+        &config,
+        role,
+        startup.data_files(),
+    )?)
 }
 
 /// Makes the block cache and the background jobs of `engine` follow online changes.

@@ -63,10 +63,11 @@ struct Startup<'a> {
 impl Startup<'_> {
     /// Returns the way to open files with user data. It has the data keys once those are open.
     fn data_files(&self) -> DataFiles {
-        let encryption = self.state.encryption.get();
-        encryption
-            .map(|encryption| encryption.data_files())
-            .unwrap_or_default()
+        match self.state.encryption.get() {
+            Some(encryption) => encryption.data_files(),
+            // The directory has no keys, or `open_data_keys` is still checking its plain files.
+            None => DataFiles::plain(),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use lock_manager::Detector;
 use node_config::{Error, Result, sys};
 use pd_client::PdClient as _;
-use raft_transport::{LinkListener, RaftService, ServiceIdentity, gated_liveness_service};
+use raft_transport::{LinkListener, RaftService, ServiceIdentity, liveness_service};
 use raftkv::RaftEngine;
 use security::Gate;
 use service::{ServiceParts, SlowLog};
@@ -247,12 +247,12 @@ fn raft_service(
     let node = store.node;
     let inbox = Arc::new(store.regions.inbox());
     let snapshot_dir = node.data_dir.snapshots();
+    let data_files = startup.data_files();
 
-    let mut service = RaftService::new(service_identity(store)).with_raft_inbox(inbox.clone());
-    raft_transport::set_gate(&mut service, Gate::of(&node.security));
-    raft_transport::set_data_files(&mut service, startup.data_files());
-    let service = service
-        .with_snapshot_inbox(inbox, snapshot_dir.clone(), &node.runtime)
+    let service = RaftService::new(service_identity(store))
+        .with_gate(Gate::of(&node.security))
+        .with_raft_inbox(inbox.clone())
+        .with_snapshot_inbox(inbox, snapshot_dir.clone(), data_files, &node.runtime)
         .map_err(|error| Error::DataDir {
             path: snapshot_dir,
             reason: format!("cannot be emptied: {error}"),
@@ -290,9 +290,8 @@ fn add_peer_services(
     if let Some(liveness) = store.regions.liveness().cloned() {
         let clock = store.node.runtime.clock.clone();
         let gate = Gate::of(&store.node.security);
-        services.add(move || {
-            gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
-        });
+        services
+            .add(move || liveness_service(liveness.clone(), identity, clock.clone(), gate.clone()));
     }
 
     let links = links.clone();

@@ -266,8 +266,7 @@ fn start_pd() -> (pd_group::Server, Cluster) {
     };
     let pd_dir = tempfile::tempdir().unwrap();
     let folder = pd_dir.path().join("member");
-    let options =
-        pd_group::Options::new(one_region, MemEngine::new(), folder, DataFiles::default());
+    let options = pd_group::Options::new(one_region, MemEngine::new(), folder, DataFiles::plain());
     let pd_server = pd_group::Server::start(options, &runtime).unwrap();
 
     let env = Arc::new(Environment::new(1));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_version::{ApiV1, KvFormat};
 use concurrency_manager::ConcurrencyManager;
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use grpcio::{
@@ -73,7 +74,8 @@ impl Fixture {
     ) -> Fixture {
         Fixture::start::<ApiV1>(|service, runtime| {
             let service = service.with_raft_inbox(inbox.clone());
-            let service = service.with_snapshot_inbox(inbox, dir.to_owned(), runtime);
+            let service =
+                service.with_snapshot_inbox(inbox, dir.to_owned(), DataFiles::plain(), runtime);
             service.unwrap()
         })
     }

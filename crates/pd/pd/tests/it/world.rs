@@ -131,7 +131,7 @@ pub(crate) fn try_start(
     // A standalone PD has no Raft log, so it needs its directory only for the start.
     let directory = tempfile::tempdir().unwrap();
     let folder = directory.path().join("member");
-    let options = Options::new(config, engine.clone(), folder, DataFiles::default());
+    let options = Options::new(config, engine.clone(), folder, DataFiles::plain());
 
     let (started, start) = mpsc::channel();
     let server_runtime = runtime.clone();

@@ -9,10 +9,9 @@ use engine_traits::KvEngine;
 use futures::future::{Either, FutureExt as _, pending, select};
 use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
 use pd::{Backend, Error, Frontend, PdInstance, Result};
-use raft_log_engine::{TimedLog, open_log};
+use raft_log_engine::{DiskLog, TimedLog};
 use raft_transport::{
-    ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
-    set_data_files,
+    Carrier, ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
 use raftkv::Inbox;
 use raftstore::old_copy;
@@ -213,7 +212,7 @@ impl<E: KvEngine> Running<E> {
             ..raft_log_engine::Config::default()
         };
         let data_files = &self.options.data_files;
-        let log = open_log(&log, data_files).map_err(|error| failed(&error))?;
+        let log = DiskLog::open(&log, data_files).map_err(|error| failed(&error))?;
         let log = TimedLog::new(log, self.runtime.clock.clone(), WAL_FSYNC_SECONDS.clone());
         let inbox = Inbox::new(INBOX_BYTES_MAX);
         let tracker = Arc::new(ReachabilityTracker {
@@ -225,7 +224,7 @@ impl<E: KvEngine> Running<E> {
             store_id: roster.identity.member_id,
         };
         let config = &self.options.config;
-        let client = RaftClient::new(Links {
+        let links = Links {
             identity,
             addresses: Arc::clone(roster) as _,
             security: config.security.clone(),
@@ -239,12 +238,13 @@ impl<E: KvEngine> Running<E> {
             shutdown,
             reports: Arc::clone(&tracker) as _,
             snapshots: Arc::new(SnapshotLimits::new(SNAPSHOTS_MAX, 0, self.runtime.clone())),
-        });
+        };
+        let client = RaftClient::new(links, Carrier::Grpc);
 
-        let mut service = RaftService::new(identity).with_raft_inbox(tracker);
-        set_data_files(&mut service, data_files.clone());
-        let service = service
-            .with_snapshot_inbox(Arc::new(inbox.clone()), snapshots, &self.runtime)
+        let snapshot_inbox = Arc::new(inbox.clone());
+        let service = RaftService::new(identity)
+            .with_raft_inbox(tracker)
+            .with_snapshot_inbox(snapshot_inbox, snapshots, data_files.clone(), &self.runtime)
             .map_err(|error| failed(&error))?;
         let grpc = pd::grpc_server(config, MESSAGE_BYTES_MAX, Arc::clone(&self.env))
             .register_service(kvproto::tikvpb::create_tikv(service))

@@ -68,12 +68,7 @@ impl Host for FakeHost {
 /// Returns the options of a server that is never started.
 pub(super) fn options() -> Options<MemEngine> {
     let config = PdConfig::default();
-    Options::new(
-        config,
-        MemEngine::new(),
-        PathBuf::new(),
-        DataFiles::default(),
-    )
+    Options::new(config, MemEngine::new(), PathBuf::new(), DataFiles::plain())
 }
 
 /// Returns the `Hello` of a server that knows this generation of the host's store.

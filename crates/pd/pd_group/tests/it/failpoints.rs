@@ -27,7 +27,7 @@ fn options(name: &str, directory: &Path, join: &[String]) -> Options<MemEngine> 
     Options {
         listen_peer_urls: vec![ANY_PORT.to_owned()],
         join: join.to_vec(),
-        ..Options::new(config, MemEngine::new(), folder, DataFiles::default())
+        ..Options::new(config, MemEngine::new(), folder, DataFiles::plain())
     }
 }
 

@@ -41,7 +41,6 @@ pub use self::config::Config;
 pub use self::directory::remove_log;
 use self::encode::{Indexed, STATE, STORE, encode};
 use self::files::{DiskState, Files};
-pub use self::open::open_log;
 pub use self::owner::LogOwner;
 use self::purge::Purge;
 use self::size_limit::SizeLimit;

@@ -15,15 +15,30 @@ use super::{Config, DiskLog, Shared, caught, directory, encode};
 use crate::{Durability, Error, RaftLog as _, Result};
 
 impl DiskLog {
-    /// Opens the log in `config.dir`, or creates one there. A torn write at its end is truncated.
+    /// Opens the log in `config.dir`, or creates one there, with all files opened through
+    /// `data_files`. A torn write at its end is truncated.
     ///
     /// # Errors
     ///
     /// Fails with [`Error::Config`], [`Error::InUse`], [`Error::LaterFormat`], or
     /// [`Error::Corruption`], which names the file or the region. Except for that truncation, these
     /// leave the directory unchanged.
-    pub fn open(config: &Config) -> Result<DiskLog> {
-        open_log(config, &DataFiles::borrow_for(&config.dir))
+    pub fn open(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
+        let log = DiskLog::open_files(config, data_files)?;
+
+        // On a full disk, the open has had no room for an encrypted copy of the last files.
+        let successors = directory::successors_of_plain_files(&config.dir, data_files)?;
+        if successors.is_empty() {
+            return Ok(log);
+        }
+
+        // Only the last file may have a torn tail or preallocated space. Both are gone after this.
+        drop(log);
+        for path in successors {
+            directory::create_file(&path, data_files)
+                .map_err(|error| directory::io_error(&path, &error))?;
+        }
+        DiskLog::open_files(config, data_files)
     }
 
     fn open_files(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
@@ -75,25 +90,6 @@ impl DiskLog {
         }
         self.commit(&mut batch, Durability::Buffered)
     }
-}
-
-/// Like [`DiskLog::open`], but opens all files through `data_files`.
-pub fn open_log(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
-    let log = DiskLog::open_files(config, data_files)?;
-
-    // On a full disk, the open has had no room for an encrypted copy of the last files.
-    let successors = directory::successors_of_plain_files(&config.dir, data_files)?;
-    if successors.is_empty() {
-        return Ok(log);
-    }
-
-    // Only the last file may have a torn tail or preallocated space. Both are gone after this.
-    drop(log);
-    for path in successors {
-        directory::create_file(&path, data_files)
-            .map_err(|error| directory::io_error(&path, &error))?;
-    }
-    DiskLog::open_files(config, data_files)
 }
 
 fn settings(config: &Config, directory: &str) -> raft_engine::Config {

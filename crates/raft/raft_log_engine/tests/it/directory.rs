@@ -5,17 +5,18 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use data_files::DataFiles;
 use proptest::prelude::any;
 use proptest::test_runner::{Config as Cases, TestRunner};
-use raft_log_engine::{Config, DiskLog, Error, LogChange, RaftLog, verify_log};
+use raft_log_engine::{Config, Error, LogChange, RaftLog, verify_log};
 
-use crate::fixture::{Homes, entries, files, record_ends, small, write};
+use crate::fixture::{Homes, entries, files, open_plain, record_ends, small, write};
 
 /// The length of `SYNCED` without the numbers of the oldest files.
 const EARLIER_RECORD_BYTES: usize = 36;
 
 fn open_error(config: &Config) -> Error {
-    match DiskLog::open(config) {
+    match open_plain(config) {
         Ok(_) => panic!("it opened"),
         Err(error) => error,
     }
@@ -33,17 +34,17 @@ fn settings_are_checked() {
 fn a_directory_has_one_user() {
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     assert_eq!(open_error(&config), Error::InUse(config.dir.clone()));
     write(&log, 1, entries(1..2, 1)).unwrap();
     drop(log);
-    assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=1));
+    assert_eq!(open_plain(&config).unwrap().indexes(1), Some(1..=1));
 }
 
 /// A closed log of several files: entries 1 to 19 of region 1.
 fn written(homes: &Homes) -> Config {
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     for index in 1..20 {
         write(&log, 1, entries(index..index + 1, 1000)).unwrap();
     }
@@ -175,7 +176,7 @@ fn missing_data_is_reported() {
     let config = written(&homes);
     remove(&files(&config.dir, "raftlog").pop().unwrap());
     remove(&config.dir.join("SYNCED"));
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     let last = *log.indexes(1).unwrap().end();
     assert!((10..19).contains(&last), "{last}");
 }
@@ -185,7 +186,7 @@ fn missing_data_is_reported() {
 fn loss_of_the_only_file_of_a_region_is_reported() {
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     write(&log, 1, entries(1..2, 5000)).unwrap();
     write(&log, 2, entries(1..2, 5000)).unwrap();
     drop(log);
@@ -211,16 +212,16 @@ fn log_opens_after_a_failed_rotation_and_a_crash() {
         fs::write(config.dir.join(name), vec![0; next]).unwrap();
 
         let before = contents(&config.dir);
-        verify_log(&config.dir, &Default::default()).unwrap();
+        verify_log(&config.dir, &DataFiles::plain()).unwrap();
         assert_eq!(contents(&config.dir), before);
 
-        let log = DiskLog::open(&config).unwrap();
+        let log = open_plain(&config).unwrap();
         assert_eq!(log.indexes(1), Some(1..=19));
         for index in 20..30 {
             write(&log, 1, entries(index..index + 1, 1000)).unwrap();
         }
         drop(log);
-        assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=29));
+        assert_eq!(open_plain(&config).unwrap().indexes(1), Some(1..=29));
     }
 }
 
@@ -240,7 +241,7 @@ fn corrupt_entry_is_distinguished_from_missing_entry() {
     let config = written(&homes);
     let first = files(&config.dir, "raftlog").remove(0);
     overwrite(&first, record_ends(&first)[0] + 500, b"?");
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     let Err(Error::Corruption(text)) = log.entry(1, 1) else {
         panic!("unexpected result");
     };
@@ -285,8 +286,8 @@ fn a_wrong_byte_never_goes_unnoticed() {
             &[bytes[at] ^ change],
         );
 
-        let verified = verify_log(&config.dir, &Default::default());
-        let opened = DiskLog::open(&config);
+        let verified = verify_log(&config.dir, &DataFiles::plain());
+        let opened = open_plain(&config);
         assert_eq!(verified.is_ok(), opened.is_ok(), "{verified:?}");
 
         if let Ok(log) = opened {

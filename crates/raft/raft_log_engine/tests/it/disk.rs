@@ -4,7 +4,7 @@ use kvproto_core::eraftpb::Entry;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, conformance};
 use test_tools::tier;
 
-use crate::fixture::{Crashable, Homes, entries, files, small, write};
+use crate::fixture::{Crashable, Homes, entries, files, open_plain, small, write};
 
 #[test]
 fn conforms() {
@@ -63,7 +63,7 @@ fn an_idle_log_is_small() {
         dir: homes.next().join("with").join("parents"),
         ..Config::default()
     };
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     assert!(log.disk_usage() < 3 << 20, "{}", log.disk_usage());
     assert!(log.regions().is_empty());
 }
@@ -72,12 +72,12 @@ fn an_idle_log_is_small() {
 fn a_clean_stop_loses_nothing() {
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     let mut batch = LogBatch::default();
     batch.push(1, entries(1..9, 1000));
     log.write(batch, Durability::Buffered).unwrap();
     drop(log);
-    assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=8));
+    assert_eq!(open_plain(&config).unwrap().indexes(1), Some(1..=8));
 }
 
 /// All the logs have blocks at the same offsets in files of the same names.
@@ -85,7 +85,7 @@ fn a_clean_stop_loses_nothing() {
 fn logs_of_one_thread_do_not_see_each_other() {
     let homes = Homes::new();
     let filled = |byte: u8| {
-        let log = DiskLog::open(&small(homes.next())).unwrap();
+        let log = open_plain(&small(homes.next())).unwrap();
         let data = move |index: u64| vec![byte.wrapping_add(index as u8); 100];
         for index in 1..200_u64 {
             let mut entry = kvproto_core::eraftpb::Entry::default();
@@ -118,7 +118,7 @@ fn logs_of_one_thread_do_not_see_each_other() {
 fn compacted_entries_do_not_reappear() {
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     write(&log, 1, entries(1..20, 10)).unwrap();
     write(&log, 2, entries(1..20, 10)).unwrap();
     // The entries are rewritten to free their file. Later the file that records their compaction is
@@ -140,7 +140,7 @@ fn compacted_entries_do_not_reappear() {
     write(&log, 2, LogChange::Compact(20)).unwrap();
     (0..5).for_each(|_| purge());
     drop(log);
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     assert_eq!(log.indexes(1), Some(10..=19));
     assert_eq!(log.indexes(2), None);
     // As after a snapshot. If the old entries had reappeared, this would leave a gap.
@@ -153,7 +153,7 @@ fn compacted_entries_do_not_reappear() {
 fn overwritten_entries_do_not_reappear() {
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     let next_file = || {
         let before = files(&config.dir, "raftlog").len();
         for index in 1.. {
@@ -175,7 +175,7 @@ fn overwritten_entries_do_not_reappear() {
     // As after a snapshot.
     write(&log, 2, entries(20..21, 10)).unwrap();
     drop(log);
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     assert_eq!(log.indexes(1), None);
     assert_eq!(log.indexes(2), Some(20..=20));
 }

@@ -8,7 +8,7 @@ use fail::FailScenario;
 use raft_log_engine::{DiskLog, Error, LogChange, RaftLog};
 use test_case::test_case;
 
-use crate::fixture::{Homes, entries, files, small, write};
+use crate::fixture::{Homes, entries, files, open_plain, small, write};
 
 const NO_SPACE: &str = "log_fd::write::no_space_err";
 
@@ -17,7 +17,7 @@ fn full_disk_is_a_recoverable_error() {
     let scenario = FailScenario::setup();
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     write(&log, 1, entries(1..3, 10)).unwrap();
     fail::cfg(NO_SPACE, "return").unwrap();
     for _ in 0..5 {
@@ -32,7 +32,7 @@ fn full_disk_is_a_recoverable_error() {
     fail::remove(NO_SPACE);
     write(&log, 1, entries(3..4, 10)).unwrap();
     drop(log);
-    assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=3));
+    assert_eq!(open_plain(&config).unwrap().indexes(1), Some(1..=3));
     scenario.teardown();
 }
 
@@ -54,7 +54,7 @@ fn space_is_reclaimed_after_a_full_disk(interlude: Interlude) {
     let scenario = FailScenario::setup();
     let homes = Homes::new();
     let config = small(homes.next());
-    let mut log = DiskLog::open(&config).unwrap();
+    let mut log = open_plain(&config).unwrap();
     let fill = |log: &DiskLog, from| {
         for index in from..from + 100 {
             write(log, 3, entries(index..index + 1, 1000)).unwrap();
@@ -80,7 +80,7 @@ fn space_is_reclaimed_after_a_full_disk(interlude: Interlude) {
     fill(&log, 101);
     if interlude == Interlude::Restart {
         drop(log);
-        log = DiskLog::open(&config).unwrap();
+        log = open_plain(&config).unwrap();
     }
 
     fail::cfg(NO_SPACE, "return").unwrap();
@@ -103,7 +103,7 @@ fn space_is_reclaimed_after_a_full_disk(interlude: Interlude) {
     );
 
     drop(log);
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     if interlude == Interlude::RegionReturns {
         assert_eq!(log.regions(), [3, 11]);
         assert_eq!(log.indexes(11), Some(20..=21));
@@ -119,7 +119,7 @@ fn failed_sync_fails_all_writers_and_stops_writes() {
     let scenario = FailScenario::setup();
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     write(&log, 1, entries(1..4, 10)).unwrap();
     fail::cfg("log_fd::sync::err", "return").unwrap();
     thread::scope(|scope| {
@@ -135,6 +135,6 @@ fn failed_sync_fails_all_writers_and_stops_writes() {
     assert!(log.sync().is_err() && log.reclaim().is_err());
     assert!(log.entry(1, 3).unwrap().is_some());
     drop(log);
-    assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=3));
+    assert_eq!(open_plain(&config).unwrap().indexes(1), Some(1..=3));
     scenario.teardown();
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use data_files::DataFiles;
 use kvproto_core::eraftpb::Entry;
 use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
@@ -25,6 +26,10 @@ pub(crate) fn small(dir: PathBuf) -> Config {
         recovery_threads: 3,
         ..Config::default()
     }
+}
+
+pub(crate) fn open_plain(config: &Config) -> Result<DiskLog> {
+    DiskLog::open(config, &DataFiles::plain())
 }
 
 pub(crate) fn entries(indexes: Range<u64>, bytes: usize) -> LogChange {
@@ -120,7 +125,7 @@ impl Homes {
 impl Crashable {
     fn open(dir: PathBuf, homes: &Arc<Homes>) -> Crashable {
         let log = Crashable {
-            log: DiskLog::open(&small(dir.clone())).unwrap(),
+            log: open_plain(&small(dir.clone())).unwrap(),
             dir,
             synced: Arc::default(),
             homes: Arc::clone(homes),
@@ -172,7 +177,7 @@ impl Crashable {
             }
         }
 
-        verify_log(&copy, &Default::default()).unwrap();
+        verify_log(&copy, &DataFiles::plain()).unwrap();
         Crashable::open(copy, &self.homes)
     }
 }

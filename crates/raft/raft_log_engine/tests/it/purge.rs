@@ -8,7 +8,7 @@ use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog};
 
-use crate::fixture::{Homes, entries, files, small, write};
+use crate::fixture::{Homes, entries, files, open_plain, small, write};
 
 const LAST_INDEX: u64 = 150;
 const ENTRY_BYTES: usize = 700;
@@ -48,7 +48,7 @@ fn rewrite_keeps_the_writes_in_flight() {
     let region_ids = 1..=32;
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
 
     thread::scope(|scope| {
         let log = &log;
@@ -62,7 +62,7 @@ fn rewrite_keeps_the_writes_in_flight() {
     });
 
     drop(log);
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
     for region_id in region_ids {
         let state = log.raft_state(region_id).unwrap().unwrap();
         assert_eq!(state.get_last_index(), LAST_INDEX);
@@ -103,7 +103,7 @@ fn purge_and_compact(log: &DiskLog) {
 /// Appends 8 times the purge threshold.
 fn assert_size_is_bounded(regions: u64, entry_bytes: u64) {
     let homes = Homes::new();
-    let log = DiskLog::open(&uncompressed(homes.next())).unwrap();
+    let log = open_plain(&uncompressed(homes.next())).unwrap();
     let entries_per_purge = (THRESHOLD / 8).div_ceil(entry_bytes);
 
     for number in 0..8 * THRESHOLD / entry_bytes {
@@ -164,7 +164,7 @@ fn size_is_bounded_on_a_slow_disk() {
 
     let homes = Homes::new();
     let config = uncompressed(homes.next());
-    let log = DiskLog::open(&config).unwrap();
+    let log = open_plain(&config).unwrap();
 
     let mut meter = CopyMeter::default();
     let mut numbers = 0..;

@@ -111,6 +111,21 @@ pub struct ConnectionSettings {
     pub keepalive_timeout: Duration,
 }
 
+/// What carries the Raft messages of a [`RaftClient`].
+pub enum Carrier {
+    /// gRPC streams only.
+    Grpc,
+    /// Links wherever the other store offers them, and gRPC elsewhere. The client uses a link only
+    /// while the heartbeats of its [`RaftClient::liveness_transport`] get responses.
+    Links {
+        /// Assigns the regions to the Raft threads. The streams follow it, so that one thread's
+        /// messages to a store share a write.
+        shard_of: fn(u64, usize) -> usize,
+    },
+    /// The caller's sockets, as in a simulation.
+    Sockets(Arc<dyn Sockets>),
+}
+
 /// Sends Raft messages to other stores. Clones share their streams, which end with
 /// [`Links::shutdown`].
 #[derive(Clone)]
@@ -127,29 +142,6 @@ pub struct RaftClient {
     stream_of: StreamOf,
 }
 
-/// Creates a client that moves its streams to links wherever the other store offers them. It uses
-/// them only while the heartbeats of its [`RaftClient::liveness_transport`] get responses.
-///
-/// `shard_of` assigns the regions to the Raft threads. The streams follow it, so that one thread's
-/// messages to a store share a write.
-#[must_use]
-pub fn client_with_links(links: Links, shard_of: fn(u64, usize) -> usize) -> RaftClient {
-    let threads = LinkThreads::new("link-out", 1, &links.runtime, &links.shutdown);
-
-    RaftClient {
-        link_threads: Some(Arc::new(threads)),
-        stream_of: shard_of,
-        ..RaftClient::new(links)
-    }
-}
-
-/// Like [`RaftClient::send`] for each message, but with one write for each link.
-pub fn send_all(client: &RaftClient, mut messages: Vec<RaftMessage>) {
-    while let Some((store_id, group)) = take_group(&mut messages, recipient_of) {
-        client.target(store_id).send(group);
-    }
-}
-
 fn recipient_of(message: &RaftMessage) -> u64 {
     message.get_to_peer().get_store_id()
 }
@@ -157,8 +149,8 @@ fn recipient_of(message: &RaftMessage) -> u64 {
 impl RaftClient {
     /// Creates a client. It connects to a store on the first message for it.
     #[must_use]
-    pub fn new(links: Links) -> Self {
-        RaftClient {
+    pub fn new(links: Links, carrier: Carrier) -> Self {
+        let mut client = RaftClient {
             links: Arc::new(links),
             stores: Arc::default(),
             executor: Arc::default(),
@@ -166,22 +158,33 @@ impl RaftClient {
             link_threads: None,
             suspensions: Arc::default(),
             stream_of: |region_id, streams| (region_id % streams as u64) as usize,
-        }
-    }
+        };
 
-    /// Creates a client whose Raft messages travel over `sockets` instead of gRPC.
-    #[must_use]
-    pub fn over(sockets: Arc<dyn Sockets>, links: Links) -> Self {
-        RaftClient {
-            sockets: Some(sockets),
-            ..RaftClient::new(links)
+        match carrier {
+            Carrier::Grpc => {}
+            Carrier::Links { shard_of } => {
+                let links = &client.links;
+                let threads = LinkThreads::new("link-out", 1, &links.runtime, &links.shutdown);
+
+                client.link_threads = Some(Arc::new(threads));
+                client.stream_of = shard_of;
+            }
+            Carrier::Sockets(sockets) => client.sockets = Some(sockets),
         }
+        client
     }
 
     /// Queues `message` for the target peer's store, after earlier messages of the same region.
     /// Never blocks.
     pub fn send(&self, message: RaftMessage) {
-        send_all(self, vec![message]);
+        self.send_all(vec![message]);
+    }
+
+    /// Queues all `messages` as [`RaftClient::send`] does, but with one write for each link.
+    pub fn send_all(&self, mut messages: Vec<RaftMessage>) {
+        while let Some((store_id, group)) = take_group(&mut messages, recipient_of) {
+            self.target(store_id).send(group);
+        }
     }
 
     /// Sends a snapshot to the target peer's store: `message`, followed by the bytes of the files

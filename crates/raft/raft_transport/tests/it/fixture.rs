@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use data_files::DataFiles;
 use grpcio::{Channel, ChannelBuilder, Environment, ServerBuilder, ServerCredentials};
 use kvproto::tikvpb::{TikvClient, create_tikv};
 use liveness::Liveness;
 use raft_transport::{RaftInbox, RaftService, ServiceIdentity, SnapshotInbox, liveness_service};
 use runtime::Runtime;
+use security::Gate;
 
 pub(crate) const CLUSTER: u64 = 7;
 pub(crate) const STORE: u64 = 1;
@@ -40,7 +42,8 @@ impl Fixture {
     /// Starts a store that receives snapshots into `dir`.
     pub(crate) fn with_snapshot_inbox(inbox: Arc<dyn SnapshotInbox>, dir: &Path) -> Fixture {
         Fixture::start(|service, runtime| {
-            let service = service.with_snapshot_inbox(inbox, dir.to_owned(), runtime);
+            let service =
+                service.with_snapshot_inbox(inbox, dir.to_owned(), DataFiles::plain(), runtime);
             service.unwrap()
         })
     }
@@ -52,7 +55,8 @@ impl Fixture {
     ) -> Fixture {
         Fixture::start(|service, runtime| {
             let service = service.with_raft_inbox(inbox.clone());
-            let service = service.with_snapshot_inbox(inbox, dir.to_owned(), runtime);
+            let service =
+                service.with_snapshot_inbox(inbox, dir.to_owned(), DataFiles::plain(), runtime);
             service.unwrap()
         })
     }
@@ -61,7 +65,7 @@ impl Fixture {
     pub(crate) fn with_liveness(liveness: Arc<Liveness>) -> Fixture {
         Fixture::serve(|service, runtime, server| {
             let clock = runtime.clock.clone();
-            let heartbeats = liveness_service(liveness, IDENTITY, clock);
+            let heartbeats = liveness_service(liveness, IDENTITY, clock, Gate::default());
             (service, server.register_service(heartbeats))
         })
     }

@@ -15,10 +15,11 @@ use kvproto::raft_serverpb::RaftMessage;
 use liveness::{Heartbeat, Liveness, Settings};
 use parking_lot::Mutex;
 use raft_transport::{
-    Addresses, Frame, InboxFull, LinkListener, ListenerOptions, NoAddress, RaftClient, RaftInbox,
-    RaftReports, SnapshotEnd, client_with_links, fallbacks, liveness_service, send_all,
+    Addresses, Carrier, Frame, InboxFull, LinkListener, ListenerOptions, NoAddress, RaftClient,
+    RaftInbox, RaftReports, SnapshotEnd, fallbacks, liveness_service,
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
+use security::Gate;
 use security::IncomingLink;
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
@@ -144,7 +145,8 @@ impl Pair {
                 runtime: runtime.clone(),
                 shutdown: shutdown.clone(),
             });
-            let heartbeats = liveness_service(liveness, IDENTITY, runtime.clock.clone());
+            let heartbeats =
+                liveness_service(liveness, IDENTITY, runtime.clock.clone(), Gate::default());
             let server = server
                 .register_service(listener.offer_service())
                 .register_service(heartbeats);
@@ -180,7 +182,7 @@ impl Pair {
         links.settings.keepalive_timeout = time_limit(TIMEOUT);
 
         let pair = Pair {
-            client: client_with_links(links, |_, _| 0),
+            client: RaftClient::new(links, Carrier::Links { shard_of: |_, _| 0 }),
             addresses,
             losses,
             arrivals,
@@ -302,10 +304,8 @@ fn messages_keep_their_order_while_the_stream_moves_to_a_link() {
     const IN_FLIGHT: u64 = 1000;
     let pair = Pair::start();
 
-    send_all(
-        &pair.client,
-        (0..IN_FLIGHT).map(|number| message(number, 1000)).collect(),
-    );
+    pair.client
+        .send_all((0..IN_FLIGHT).map(|number| message(number, 1000)).collect());
 
     let mut paths = Vec::new();
     let mut over_link = 0;

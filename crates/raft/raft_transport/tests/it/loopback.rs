@@ -13,8 +13,9 @@ use grpcio::{CallOption, Client, Method, MethodType, ServiceBuilder};
 use kvproto::raft_serverpb::RaftMessage;
 use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, Settings};
 use raft_transport::{
-    Addresses, BYTES, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox,
-    RaftReports, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox, SnapshotLimits,
+    Addresses, BYTES, Carrier, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient,
+    RaftInbox, RaftReports, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox,
+    SnapshotLimits,
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Security;
@@ -104,7 +105,7 @@ fn client_of(
 ) -> (RaftClient, ShutdownTrigger) {
     let (links, trigger) = links_to(cluster_id, fixture, reports);
 
-    (RaftClient::new(links), trigger)
+    (RaftClient::new(links, Carrier::Grpc), trigger)
 }
 
 pub(crate) fn links_to(

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use data_files::DataFiles;
 use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::future::{BoxFuture, ready};
@@ -15,8 +16,9 @@ use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotCFFile};
 use kvproto::tikvpb::create_tikv;
 use protobuf::Message as _;
 use raft_transport::{
-    Addresses, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox, RaftReports,
-    RaftService, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox, SnapshotLimits,
+    Addresses, Carrier, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox,
+    RaftReports, RaftService, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox,
+    SnapshotLimits,
 };
 use runtime::{Runtime, ShutdownTrigger, shutdown_pair};
 use security::Security;
@@ -165,14 +167,19 @@ impl Cluster {
 
         let service = RaftService::new(identity)
             .with_raft_inbox(recorder.clone())
-            .with_snapshot_inbox(recorder.clone(), dir.path().join("snap"), &runtime)
+            .with_snapshot_inbox(
+                recorder.clone(),
+                dir.path().join("snap"),
+                DataFiles::plain(),
+                &runtime,
+            )
             .unwrap();
         let (server, addr) = serve(create_tikv(service));
         self.register(store_id, addr);
 
         let client_env = Arc::new(Environment::new(1));
         let (stop_client, shutdown) = shutdown_pair();
-        let client = RaftClient::new(Links {
+        let links = Links {
             identity,
             addresses: self.addresses.clone(),
             security: Security::disabled(),
@@ -186,7 +193,8 @@ impl Cluster {
             shutdown,
             reports: recorder,
             snapshots: Arc::new(SnapshotLimits::new(32, 0, runtime.clone())),
-        });
+        };
+        let client = RaftClient::new(links, Carrier::Grpc);
 
         Member {
             store_id,

@@ -213,14 +213,11 @@ impl<E: KvEngine> Inner<E> {
 impl<E: KvEngine> RaftEngine<E> {
     /// Advances the resolved timestamps of the regions that this store leads, and with them the
     /// safe timestamps of their replicas. `now` is a timestamp that PD has allocated. The call may
-    /// read from disk. It does nothing without [`Options::concurrency`](crate::Options).
-    pub fn advance_resolved_ts(&self, now: TimeStamp) {
-        self.advance_resolved_ts_with(now, &|_| None);
-    }
-
-    /// Like [`advance_resolved_ts`](Self::advance_resolved_ts). `broadcasts` maps the `start_ts` of
-    /// a pipelined transaction to the `min_commit_ts` that its client has broadcast.
-    pub fn advance_resolved_ts_with(&self, now: TimeStamp, broadcasts: locks::Broadcasts<'_>) {
+    /// read from disk. It does nothing without [`Hooks::concurrency`](crate::Hooks::concurrency).
+    ///
+    /// `broadcasts` maps the `start_ts` of a pipelined transaction to the `min_commit_ts` that its
+    /// client has broadcast.
+    pub fn advance_resolved_ts(&self, now: TimeStamp, broadcasts: locks::Broadcasts<'_>) {
         let inner = &*self.inner;
         let Some(resolver) = &inner.resolver else {
             return;

@@ -37,7 +37,7 @@ const FEW_KEYS: u64 = 100_000;
 /// The counterpart of [`FEW_KEYS`] in bytes.
 const FEW_BYTES: u64 = 8 << 20;
 
-/// The thresholds for automatic splits. Part of [`Start`](crate::Start).
+/// The thresholds for automatic splits. Part of [`Options`](crate::Options).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitConfig {
     /// Size in bytes of each part of a split.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine as _, WriteBatch as _, WriteOptions};
 use futures::future::{BoxFuture, FutureExt as _, ready};
@@ -13,7 +15,7 @@ use kvproto::raft_serverpb::RaftMessage;
 use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse};
 use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
-use raftkv::{Inbox, RaftEngine, SplitConfig, SplitId, SplitIds, Start, Transport};
+use raftkv::{Hooks, Inbox, Options, Pools, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
 use raftstore::{Config, SnapshotFiles, states};
 use runtime::{Runtime, Stepper};
 use tempfile::TempDir;
@@ -204,8 +206,8 @@ pub(crate) fn parameters(
     network: &Arc<Network>,
     store_id: u64,
     disks: Disks,
-) -> Start<MemEngine, MemoryLog> {
-    Start {
+) -> Options<MemEngine, MemoryLog> {
+    Options {
         store_id,
         engine: disks.engine,
         log: disks.log,
@@ -220,6 +222,11 @@ pub(crate) fn parameters(
         split_ids: Arc::new(Ids(AtomicU64::new(1000 * store_id))),
         split: SplitConfig::default(),
         snapshots: disks.snapshots.path().to_owned(),
+        data_files: DataFiles::plain(),
         on_fatal: Arc::new(|reason: &str| panic!("{reason}")),
+        pools: Pools::default(),
+        inline_round_max: Duration::ZERO,
+        hooks: Hooks::default(),
+        checks_invariants: false,
     }
 }

@@ -227,7 +227,10 @@ impl Apply {
     /// Passes the command of an applied entry to the store's observer, if there are both.
     pub(crate) fn notify_observer(&self, entry: &AppliedEntry) {
         if let Some(command) = &entry.command
-            && let Some(observer) = self.meta.as_ref().and_then(|meta| meta.observer.get())
+            && let Some(observer) = self
+                .meta
+                .as_ref()
+                .and_then(|meta| meta.hooks.observer.as_ref())
         {
             observer.applied(&AppliedCommand {
                 region: self.region(),
@@ -317,7 +320,7 @@ impl Apply {
                 let has_observer = self
                     .meta
                     .as_ref()
-                    .is_some_and(|it| it.observer.get().is_some());
+                    .is_some_and(|meta| meta.hooks.observer.is_some());
                 if has_observer && !matches!(outcome, Outcome::Rejected(_)) {
                     observed = Some(Arc::new(command));
                 }

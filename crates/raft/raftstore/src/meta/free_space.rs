@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn measurement_deducts_only_the_entries_that_are_admitted_while_it_runs() {
-        let meta = StoreMeta::new(1, 1, Default::default());
+        let meta = StoreMeta::new(1, 1, crate::StoreHooks::default());
         assert!(meta.take_space_for_entries(10 * MIB));
 
         let measurement = meta.begin_space_measurement();

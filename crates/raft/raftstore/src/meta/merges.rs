@@ -3,16 +3,10 @@
 //! The source's shard offers a frozen source. Then either the target's apply takes it, or its shard
 //! withdraws it in order to destroy it, but never both.
 
-use std::sync::Arc;
-
 use kvproto_messages::metapb::Region;
 use txn_types::KeyRange;
 
 use super::{StoreMeta, range_of};
-
-/// Runs before a store writes the state of a merge, which versions without merges would misread. An
-/// error stops the store like a failed write.
-pub type MergeHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 pub(super) struct Source {
     /// The index of the source's `PrepareMerge`.
@@ -21,13 +15,8 @@ pub(super) struct Source {
 }
 
 impl StoreMeta {
-    /// Installs the merge hook. Returns `false` if the store has one already.
-    pub fn set_merge_hook(&self, hook: MergeHook) -> bool {
-        self.merge_hook.set(hook).is_ok()
-    }
-
     pub(crate) fn run_merge_hook(&self) -> engine_traits::Result<()> {
-        let ran = self.merge_hook.get().map_or(Ok(()), |hook| hook());
+        let ran = self.hooks.merge.as_ref().map_or(Ok(()), |hook| hook());
         ran.map_err(engine_traits::Error::Io)
     }
 

@@ -16,6 +16,7 @@ mod backlog;
 mod corrupt_files;
 mod disks;
 mod free_space;
+mod hooks;
 mod merges;
 mod ranges;
 mod stalls;
@@ -25,11 +26,9 @@ use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use data_files::DataFiles;
 use engine_traits::CorruptFile;
 use fail::fail_point;
-use kv::space::{Deleted, DestroyQueue};
-use kvproto_messages::kvrpcpb::LockInfo;
+use kv::space::Deleted;
 use kvproto_messages::metapb::{Region, Store};
 use kvproto_messages::pdpb::StoreStats;
 use liveness::{Liveness, SupportChanges};
@@ -38,7 +37,6 @@ use runtime::Instant;
 use txn_types::KeyRange;
 
 use crate::features::{Feature, Features};
-use crate::observer::ApplyObserver;
 use crate::peer::mix;
 use crate::staged::StagedSsts;
 use backlog::Backlog;
@@ -47,24 +45,13 @@ use disks::Disks;
 use free_space::FreeSpace;
 pub use free_space::SpaceMeasurement;
 pub(crate) use free_space::{COPIES_IN_ENGINE, COPIES_ON_DISK};
-pub use merges::MergeHook;
+pub use hooks::{MergeHook, ReadLockChecker, StoreHooks, TermRenewalHook};
 use ranges::RangeIndex;
 pub(crate) use ranges::{covers, range_of};
 pub use stalls::{StalePeerCheck, StallReport};
 
 /// Groups of store ids, the best first.
 type StoreOrder = Arc<[BTreeSet<u64>]>;
-
-/// Takes the ids of a region and of its leader, which needs a new term.
-///
-/// The caller of the store writes the state that would end with the term, and then transfers the
-/// leadership to that same peer. The hook runs on a Raft thread, at every tick until then.
-pub type TermRenewalHook = Box<dyn Fn(u64, u64) + Send + Sync>;
-
-/// Installs the hook, unless the store has one. Without it, a leader renews its term at once.
-pub fn set_term_renewal_hook(meta: &StoreMeta, hook: TermRenewalHook) {
-    meta.term_renewal_hook.get_or_init(|| hook);
-}
 
 /// Returns the shard that runs a region, on a store with `shards` of them.
 #[must_use]
@@ -73,21 +60,11 @@ pub fn shard_of(region_id: u64, shards: usize) -> usize {
     (mix(region_id) % shards as u64) as usize
 }
 
-/// Prepares the leader's store for a follower read.
-pub trait ReadLockChecker: Send + Sync {
-    /// Raises `max_ts` to `start_ts`. Returns `false` if the timestamp is invalid.
-    fn raise_max_ts(&self, start_ts: u64) -> bool;
-
-    /// Returns a memory lock in the encoded range `[start, end)` that blocks a read at `start_ts`.
-    /// An empty end is unbounded. It runs on a Raft thread, so it must not block.
-    fn blocking_lock(&self, start_ts: u64, start: &[u8], end: &[u8]) -> Option<LockInfo>;
-}
-
 /// The state that the shards of one store share: the range index, the cluster version, and the
 /// statistics for PD.
 pub struct StoreMeta {
     store_id: u64,
-    data_files: DataFiles,
+    pub(crate) hooks: StoreHooks,
     regions: Mutex<Regions>,
     corrupt_files: Mutex<Vec<CorruptFile>>,
     shards: Vec<Mutex<Shard>>,
@@ -100,12 +77,6 @@ pub struct StoreMeta {
     /// Serializes the updates of the heartbeat targets and the distribution of support changes.
     liveness_updates: Mutex<()>,
     pub(crate) guard_marker: Mutex<GuardMarker>,
-    pub(crate) observer: OnceLock<Arc<dyn ApplyObserver>>,
-    pub(crate) lock_checker: OnceLock<Arc<dyn ReadLockChecker>>,
-    pub(crate) term_renewal_hook: OnceLock<TermRenewalHook>,
-    merge_hook: OnceLock<MergeHook>,
-    staged_ssts: OnceLock<Arc<StagedSsts>>,
-    destroy_queue: OnceLock<Arc<DestroyQueue>>,
 }
 
 #[derive(Default)]
@@ -151,11 +122,11 @@ pub(crate) struct GuardMarker {
 }
 
 impl StoreMeta {
-    pub(crate) fn new(store_id: u64, shards: usize, data_files: DataFiles) -> Self {
+    pub(crate) fn new(store_id: u64, shards: usize, hooks: StoreHooks) -> Self {
         assert!(shards > 0, "a store has at least one shard");
         StoreMeta {
             store_id,
-            data_files,
+            hooks,
             regions: Mutex::default(),
             corrupt_files: Mutex::default(),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
@@ -167,12 +138,6 @@ impl StoreMeta {
             liveness: OnceLock::new(),
             liveness_updates: Mutex::default(),
             guard_marker: Mutex::default(),
-            observer: OnceLock::new(),
-            lock_checker: OnceLock::new(),
-            term_renewal_hook: OnceLock::new(),
-            merge_hook: OnceLock::new(),
-            staged_ssts: OnceLock::new(),
-            destroy_queue: OnceLock::new(),
         }
     }
 
@@ -210,36 +175,14 @@ impl StoreMeta {
         found.map(|(_, it)| it.clone()).unwrap_or_default()
     }
 
-    /// Installs the apply observer. Returns `false` if the store has one already.
-    pub fn set_observer(&self, observer: Arc<dyn ApplyObserver>) -> bool {
-        self.observer.set(observer).is_ok()
-    }
-
-    /// Installs the check that precedes the read index for a follower. A store that runs
-    /// transactions needs one. Returns `false` if the store has one already.
-    pub fn set_lock_checker(&self, checker: Arc<dyn ReadLockChecker>) -> bool {
-        self.lock_checker.set(checker).is_ok()
-    }
-
-    /// Enables SST ingest, before the first round. Returns `false` if it is enabled already.
-    pub fn set_staged_ssts(&self, staged: Arc<StagedSsts>) -> bool {
-        self.staged_ssts.set(staged).is_ok()
-    }
-
     /// Returns the store's staged SSTs, if ingest is enabled.
     pub fn staged_ssts(&self) -> Option<&Arc<StagedSsts>> {
-        self.staged_ssts.get()
-    }
-
-    /// Makes all replicas pass the ranges that their entries delete to `queue`, which frees the
-    /// space. Returns `false` if the store has a queue already.
-    pub fn set_destroy_queue(&self, queue: Arc<DestroyQueue>) -> bool {
-        self.destroy_queue.set(queue).is_ok()
+        self.hooks.staged_ssts.as_ref()
     }
 
     /// Queues ranges for compaction. The caller must have written their deletions to the engine.
     pub(crate) fn reclaim_deleted(&self, ranges: Vec<Deleted>) {
-        let Some(queue) = self.destroy_queue.get() else {
+        let Some(queue) = &self.hooks.destroy_queue else {
             return;
         };
 
@@ -260,11 +203,6 @@ impl StoreMeta {
         let (sending, receiving) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         stats.set_sending_snap_count(u32::try_from(sending).unwrap_or(u32::MAX));
         stats.set_receiving_snap_count(u32::try_from(receiving).unwrap_or(u32::MAX));
-    }
-
-    /// Returns the way to open the store's snapshot files.
-    pub(crate) fn data_files(&self) -> &DataFiles {
-        &self.data_files
     }
 
     pub(crate) fn shard_of(&self, region_id: u64) -> usize {

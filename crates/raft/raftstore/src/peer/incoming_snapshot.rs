@@ -182,6 +182,7 @@ impl IncomingSnapshot {
 
 #[cfg(test)]
 mod tests {
+    use data_files::DataFiles;
     use protobuf::Message as _;
 
     use super::*;
@@ -206,7 +207,8 @@ mod tests {
         snapshot.mut_metadata().index = 200;
         snapshot.mut_metadata().term = TERM;
 
-        incoming.receive(facts, &snapshot, SnapshotFiles::new(vec![None; 3], ()))?;
+        let files = SnapshotFiles::new(vec![None; 3], DataFiles::plain(), ());
+        incoming.receive(facts, &snapshot, files)?;
         Ok(snapshot)
     }
 

@@ -104,6 +104,8 @@ pub struct StoreContext<L> {
     /// The directory that holds received snapshots while they are restored, with a subdirectory per
     /// region. Only this store may use it.
     pub snapshots: PathBuf,
+    /// Opens the snapshot files that the store generates or restores.
+    pub data_files: DataFiles,
 }
 
 impl<L> StoreContext<L> {
@@ -149,19 +151,7 @@ impl<L: RaftLog> Peer<L> {
         engine: &impl KvEngine,
         state: RegionLocalState,
     ) -> Result<Self> {
-        let data_files = DataFiles::borrow_for(&context.snapshots);
-
-        Peer::load_with(context, engine, &data_files, state)
-    }
-
-    /// Like [`load`](Self::load), and reads the files of an interrupted restore with `data_files`.
-    pub(crate) fn load_with(
-        context: StoreContext<L>,
-        engine: &impl KvEngine,
-        data_files: &DataFiles,
-        state: RegionLocalState,
-    ) -> Result<Self> {
-        let peer = Peer::new(RaftGroup::load(context, engine, data_files, state)?);
+        let peer = Peer::new(RaftGroup::load(context, engine, state)?);
 
         if old_copy::is_distrusted(engine, peer.me().get_id())? {
             return Err(Error::corrupt(peer.region().get_id(), old_copy::DISTRUSTED));
@@ -174,11 +164,10 @@ impl<L: RaftLog> Peer<L> {
     pub(crate) fn load_fenced(
         context: StoreContext<L>,
         engine: &impl KvEngine,
-        data_files: &DataFiles,
         state: RegionLocalState,
         now: Instant,
     ) -> Result<Self> {
-        let mut peer = Peer::new(RaftGroup::load(context, engine, data_files, state)?);
+        let mut peer = Peer::new(RaftGroup::load(context, engine, state)?);
 
         // The data of this replica may be all that is left of its region.
         if peer.group.has_committed_own_removal() {

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, Weak};
 
+use data_files::DataFiles;
 use engine_traits::{Cf, KvEngine, Peekable};
 use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;
@@ -223,6 +224,7 @@ impl OutgoingSnapshot {
         &mut self,
         facts: &Facts<'_>,
         engine: &E,
+        data_files: &DataFiles,
         is_applying: bool,
     ) -> Option<MakeSnapshot<E>> {
         // A snapshot does not carry the merge state.
@@ -238,10 +240,7 @@ impl OutgoingSnapshot {
         Some(MakeSnapshot {
             view,
             region: facts.region.clone(),
-            data_files: facts
-                .meta
-                .map(|meta| meta.data_files().clone())
-                .unwrap_or_default(),
+            data_files: data_files.clone(),
             applied,
             wanted: self.begin_generation(),
         })
@@ -333,7 +332,10 @@ mod tests {
         MadeSnapshot {
             region_id: 9,
             wanted,
-            made: Some((snapshot, SnapshotFiles::new(Vec::new(), ()))),
+            made: Some((
+                snapshot,
+                SnapshotFiles::new(Vec::new(), DataFiles::plain(), ()),
+            )),
         }
     }
 

@@ -15,19 +15,22 @@ const BLOCK: usize = 256 << 10;
 #[derive(Clone)]
 pub struct SnapshotFiles {
     paths: Arc<Vec<Option<PathBuf>>>,
-    /// Set by the store that has generated or received them.
     pub(crate) data_files: DataFiles,
     /// Deletes the files when the last clone is dropped.
     _keeper: Arc<dyn Any + Send + Sync>,
 }
 
 impl SnapshotFiles {
-    /// Wraps the files at `paths`, with `None` for an empty file. `keeper` is dropped with the last
-    /// clone and should delete them.
-    pub fn new(paths: Vec<Option<PathBuf>>, keeper: impl Any + Send + Sync) -> Self {
+    /// Wraps the files at `paths`, with `None` for an empty file. They were written through
+    /// `data_files`. `keeper` is dropped with the last clone and should delete them.
+    pub fn new(
+        paths: Vec<Option<PathBuf>>,
+        data_files: DataFiles,
+        keeper: impl Any + Send + Sync,
+    ) -> Self {
         SnapshotFiles {
             paths: Arc::new(paths),
-            data_files: DataFiles::default(),
+            data_files,
             _keeper: Arc::new(keeper),
         }
     }
@@ -37,11 +40,11 @@ impl SnapshotFiles {
     pub fn paths(&self) -> &[Option<PathBuf>] {
         &self.paths
     }
-}
 
-/// Opens the file of a snapshot at one of its [`paths`](SnapshotFiles::paths), to read its content.
-pub fn open_snapshot_file(files: &SnapshotFiles, path: &Path) -> io::Result<File> {
-    files.data_files.open(path)
+    /// Opens the file at one of the [`paths`](Self::paths), to read its content.
+    pub fn open(&self, path: &Path) -> io::Result<File> {
+        self.data_files.open(path)
+    }
 }
 
 impl std::fmt::Debug for SnapshotFiles {

@@ -106,8 +106,7 @@ impl<E: KvEngine> MakeSnapshot<E> {
         metadata.set_conf_state(members::conf_state(&self.region));
         snapshot.data = states::to_bytes(self.region.get_id(), &data)?.into();
 
-        let mut files = SnapshotFiles::new(paths, dir);
-        files.data_files = self.data_files.clone();
+        let files = SnapshotFiles::new(paths, self.data_files.clone(), dir);
         Ok((snapshot, files))
     }
 

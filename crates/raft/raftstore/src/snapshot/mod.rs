@@ -21,7 +21,7 @@ use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_serverpb::RaftSnapshotData;
 
-pub use files::{SnapshotFiles, open_snapshot_file};
+pub use files::SnapshotFiles;
 pub use make::{MadeSnapshot, MakeSnapshot};
 pub use restore::{Restore, Restored};
 pub(crate) use restore::{Unusable, resume};

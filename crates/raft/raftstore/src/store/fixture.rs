@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{KvEngine, WriteOptions};
 use kvproto_messages::eraftpb::MessageType;
@@ -37,6 +38,7 @@ impl Fixture {
             log: MemoryLog::new(),
             seed: 0,
             snapshots: PathBuf::new(),
+            data_files: DataFiles::plain(),
         };
 
         let engine = MemEngine::new();
@@ -46,7 +48,7 @@ impl Fixture {
         }
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
-        let meta = Arc::new(StoreMeta::new(STORE_ID, 1, Default::default()));
+        let meta = Arc::new(StoreMeta::new(STORE_ID, 1, crate::StoreHooks::default()));
         let mut peers = PeerTable::new();
         let add = |_, loaded| match loaded {
             Loaded::Peer(peer) => peers.insert(peer),

@@ -49,7 +49,7 @@ pub(super) fn load_all<L: RaftLog>(
 
         if state.get_state() != PeerState::Tombstone {
             meta.set_claim(region_id, Some(range_of(state.get_region())));
-            add(region_id, load(context, engine, meta, state)?);
+            add(region_id, load(context, engine, state)?);
         } else if has_log && has_entries(&context.log, region_id)? {
             // The data of a merged region belongs to its target.
             unfinished_removals.push(if state.has_merge_state() {
@@ -83,10 +83,9 @@ fn has_entries(log: &impl RaftLog, region_id: u64) -> Result<bool> {
 pub(super) fn load<L: RaftLog>(
     context: &StoreContext<L>,
     engine: &impl KvEngine,
-    meta: &StoreMeta,
     state: RegionLocalState,
 ) -> Result<Loaded<L>> {
-    let what = match Peer::load_with(context.clone(), engine, meta.data_files(), state.clone()) {
+    let what = match Peer::load(context.clone(), engine, state.clone()) {
         Err(Error::Corrupt { what, .. }) => what,
         loaded => return Ok(Loaded::Peer(Box::new(loaded?))),
     };
@@ -105,7 +104,6 @@ pub(super) fn load<L: RaftLog>(
 pub(super) fn reload<L: RaftLog>(
     context: &StoreContext<L>,
     engine: &impl KvEngine,
-    meta: &StoreMeta,
     previous: &Peer<L>,
 ) -> Result<Loaded<L>> {
     let region_id = previous.region().get_id();
@@ -114,7 +112,7 @@ pub(super) fn reload<L: RaftLog>(
     };
 
     let mut loaded = match states::region_state(engine, region_id)?.filter(has_data) {
-        Some(state) => load(context, engine, meta, state)?,
+        Some(state) => load(context, engine, state)?,
         None => {
             let me = previous.me().clone();
             let epoch = previous.region().get_region_epoch().clone();
@@ -136,7 +134,6 @@ pub(super) fn reload<L: RaftLog>(
 pub(super) fn load_old_copy<L: RaftLog>(
     context: &StoreContext<L>,
     engine: &impl KvEngine,
-    meta: &StoreMeta,
     stand_in: &Peer<L>,
     now: Instant,
 ) -> Result<Option<Box<Peer<L>>>> {
@@ -152,7 +149,7 @@ pub(super) fn load_old_copy<L: RaftLog>(
         return Ok(None);
     };
 
-    match Peer::load_fenced(context.clone(), engine, meta.data_files(), state, now) {
+    match Peer::load_fenced(context.clone(), engine, state, now) {
         Ok(peer) => Ok(Some(Box::new(peer))),
         Err(Error::Corrupt { what, .. }) => {
             tracing::warn!(region_id, error = what, "log of an old copy is not applied");

@@ -37,14 +37,13 @@ mod vote_delay;
 
 use std::sync::Arc;
 
-use data_files::DataFiles;
 use engine_traits::KvEngine;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
-use crate::{RegionHasher, Result, StoreMeta, hash_all_data, snapshot};
+use crate::{RegionHasher, Result, StoreHooks, StoreMeta, hash_all_data, snapshot};
 use append_limits::AppendLimits;
 use catch_up::CatchUpQueues;
 use claims::Claims;
@@ -99,46 +98,13 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     stuck_notices: StuckNotices,
 }
 
-/// Like [`Store::open_shards`], and opens all snapshot files through `data_files`.
-pub fn open_shards<E: KvEngine, L: RaftLog>(
-    context: StoreContext<L>,
-    engine: E,
-    data_files: DataFiles,
-    count: usize,
-    now: Instant,
-) -> Result<Vec<Store<E, L>>> {
-    let meta = Arc::new(StoreMeta::new(context.store_id, count, data_files));
-
-    let mut shards = Vec::new();
-    for index in 0..count {
-        let shard = Shard::new(&context, meta.clone(), index);
-        shards.push(Store::empty(context.clone(), engine.clone(), shard, now)?);
-    }
-
-    loading::load_all(&context, &engine, &meta, |region_id, loaded| {
-        shards[meta.shard_of(region_id)].add_loaded(loaded);
-    })?;
-
-    let is_sound = |store: &Store<E, L>| {
-        store.output.events.is_empty() && !store.peers.iter().any(Peer::is_quarantined)
-    };
-    if shards.iter().all(is_sound) {
-        // No region is corrupt, so none needs the remaining snapshot files.
-        snapshot::remove_unused(&context.snapshots);
-    }
-    Ok(shards)
-}
-
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// Loads all regions of the store. A corrupt region does not serve, and is reported by an event
-    /// of the first [`run`](Store::run).
-    pub fn open(context: StoreContext<L>, engine: E, now: Instant) -> Result<Self> {
-        Ok(Store::open_shards(context, engine, 1, now)?.remove(0))
-    }
-
-    /// Like [`open`](Store::open), but divides the regions among `count` shards, which can run on
+    /// Loads all regions of the store, and divides them among `count` shards, which can run on
     /// different threads. [`shard_of`](crate::shard_of) gives the shard for a region's input, and
     /// the caller must pass on the new peers in each shard's [`Work`].
+    ///
+    /// A corrupt region does not serve, and is reported by an event of the first
+    /// [`run`](Store::run).
     ///
     /// # Panics
     ///
@@ -146,12 +112,30 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn open_shards(
         context: StoreContext<L>,
         engine: E,
+        hooks: StoreHooks,
         count: usize,
         now: Instant,
     ) -> Result<Vec<Self>> {
-        let data_files = DataFiles::borrow_for(&context.snapshots);
+        let meta = Arc::new(StoreMeta::new(context.store_id, count, hooks));
 
-        open_shards(context, engine, data_files, count, now)
+        let mut shards = Vec::new();
+        for index in 0..count {
+            let shard = Shard::new(&context, meta.clone(), index);
+            shards.push(Store::empty(context.clone(), engine.clone(), shard, now)?);
+        }
+
+        loading::load_all(&context, &engine, &meta, |region_id, loaded| {
+            shards[meta.shard_of(region_id)].add_loaded(loaded);
+        })?;
+
+        let is_sound = |store: &Store<E, L>| {
+            store.output.events.is_empty() && !store.peers.iter().any(Peer::is_quarantined)
+        };
+        if shards.iter().all(is_sound) {
+            // No region is corrupt, so none needs the remaining snapshot files.
+            snapshot::remove_unused(&context.snapshots);
+        }
+        Ok(shards)
     }
 
     fn empty(context: StoreContext<L>, engine: E, shard: Shard, now: Instant) -> Result<Self> {

@@ -132,7 +132,7 @@ impl NewPeers {
 
         let state = states::region_state(engine, region_id)?
             .ok_or_else(|| Error::corrupt(region_id, "region state is missing after split"))?;
-        let mut loaded = loading::load(context, engine, meta, state)?;
+        let mut loaded = loading::load(context, engine, state)?;
         meta.end_split(region_id);
 
         if let Loaded::Peer(peer) = &mut loaded {

@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvproto_messages::kvrpcpb::LockInfo;
-use raftstore::{Config, ReadLockChecker};
+use raftstore::{Config, ReadLockChecker, StoreHooks};
 
 use crate::cluster::Cluster;
 
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    with_leader_and_data(Cluster::new(3, 3, Config::default(), 1))
+}
+
+fn with_leader_and_data(mut cluster: Cluster) -> Cluster {
     cluster.finish_upgrade();
     cluster.elect(1);
     cluster.put(1, 1, "free", "1");
@@ -44,8 +47,15 @@ impl ReadLockChecker for OneLock {
 
 #[test]
 fn memory_lock_blocks_only_the_reads_that_it_concerns() {
-    let (mut cluster, locks) = (cluster(), Arc::new(OneLock::default()));
-    assert!(cluster.store(1).meta().set_lock_checker(locks.clone()));
+    let locks = Arc::new(OneLock::default());
+    let hooks = StoreHooks {
+        lock_checker: Some(locks.clone()),
+        ..StoreHooks::default()
+    };
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.recreate_with_hooks(1, hooks);
+    let mut cluster = with_leader_and_data(cluster);
+
     for (key, start_ts) in [("free", 30), ("locked", 20), ("locked", 5)] {
         cluster.follower_get(2, 1, key, start_ts);
     }

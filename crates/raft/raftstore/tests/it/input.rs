@@ -1,5 +1,6 @@
 //! Invalid messages and snapshots: they are dropped, and the region keeps working.
 
+use data_files::DataFiles;
 use kvproto_messages::eraftpb::{Entry, MessageType};
 use kvproto_messages::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use protobuf::Message as _;
@@ -215,7 +216,7 @@ fn invalid_snapshots_are_rejected_and_sent_again() {
         }),
         ("a missing file", |_, files| {
             let two = files.paths()[..2].to_vec();
-            *files = SnapshotFiles::new(two, files.clone());
+            *files = SnapshotFiles::new(two, DataFiles::plain(), files.clone());
         }),
         ("a truncated file", |_, files| {
             change_first(files, |content| content.truncate(content.len() - 1));

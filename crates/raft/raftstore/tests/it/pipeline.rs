@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvproto_messages::eraftpb::MessageType;
 use parking_lot::Mutex;
-use raftstore::{AppliedCommand, ApplyObserver, Config};
+use raftstore::{AppliedCommand, ApplyObserver, Config, StoreHooks};
 use test_case::test_case;
 
 use crate::cluster::requests::split;
@@ -74,17 +74,18 @@ impl ApplyObserver for Recorder {
 #[test_case(Cluster::pipelined; "pipelined")]
 fn observers_get_each_applied_command_in_log_order(begin: fn(u64, u64, Config, u64) -> Cluster) {
     let mut cluster = begin(3, 3, Config::default(), 1);
-    cluster.elect(1);
     let recorders = [1, 2].map(|store_id| {
         let recorder = Arc::new(Recorder::default());
-        assert!(
-            cluster
-                .store(store_id)
-                .meta()
-                .set_observer(recorder.clone())
-        );
+        let hooks = StoreHooks {
+            observer: Some(recorder.clone()),
+            ..StoreHooks::default()
+        };
+
+        cluster.recreate_with_hooks(store_id, hooks);
         recorder
     });
+    cluster.elect(1);
+
     let (_, last) = cluster.store(1).peer(1).unwrap().log_span();
     cluster.put(1, 1, "a", "1");
     cluster.administer(1, 1, split("m", 2, vec![21, 22, 23]));

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use data_files::DataFiles;
 use engine_rocks::RocksEngine;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, Iterable as _, KvEngine as _, Peekable as _,
@@ -19,9 +20,9 @@ use test_case::test_matrix;
 use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
 use test_tools::tier;
 
-use self::used_database::{CFS, UsedDatabase, open};
+use self::used_database::{CFS, UsedDatabase};
 use crate::bad_sector::BadSector;
-use crate::encrypted::encrypt;
+use crate::encrypted::data_keys;
 use crate::fixture::{Directories, contents, copy_directory, files};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,13 +40,16 @@ enum Moment {
 #[test_matrix([Files::Plain, Files::Encrypted], [Moment::BeforeOpen, Moment::WhileOpen])]
 fn damage_is_rejected_or_reported(kind: Files, moment: Moment) {
     let directories = Directories::new();
-    let _encrypted = (kind == Files::Encrypted).then(|| encrypt(directories.root()));
-    let used = UsedDatabase::build(&directories);
+    let data_files = match kind {
+        Files::Plain => DataFiles::plain(),
+        Files::Encrypted => data_keys(directories.root()),
+    };
+    let used = UsedDatabase::build(&directories, data_files);
     let scratch = directories.fresh();
 
     // The intact copy opens, so each rejection below is due to its damage.
     copy_directory(&used.path, &scratch);
-    let engine = open(&scratch).unwrap();
+    let engine = used.open(&scratch).unwrap();
     for cf in CFS {
         assert_eq!(scan(&engine, cf).unwrap(), used.rows);
     }
@@ -107,7 +111,7 @@ fn damage_and_open(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<
     let _bad_sector = apply(damage, file);
     let before = contents(directory);
 
-    match open(directory) {
+    match used.open(directory) {
         Ok(engine) => check_reads(used, &engine),
         Err(_) if contents(directory) == before => Ok(()),
         Err(error) => Err(format!("the open changed files, and then failed: {error}")),
@@ -115,7 +119,7 @@ fn damage_and_open(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<
 }
 
 fn open_and_damage(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<(), String> {
-    let engine = open(file.parent().unwrap()).unwrap();
+    let engine = used.open(file.parent().unwrap()).unwrap();
     let _bad_sector = apply(damage, file);
 
     check_reads(used, &engine)

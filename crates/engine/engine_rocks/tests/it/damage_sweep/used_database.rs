@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use data_files::DataFiles;
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, Compression, KvEngine as _, Result, WriteBatch as _, WriteOptions};
 
@@ -17,20 +18,10 @@ const INGESTS: usize = 7;
 /// The column families that have the rows.
 pub(super) const CFS: [Cf; 2] = [Cf::Default, Cf::Write];
 
-/// Opens an engine that starts no compaction by itself.
-pub(super) fn open(path: &Path) -> Result<RocksEngine> {
-    let mut config = Config::default();
-    config.max_open_files = MAX_OPEN_FILES;
-    config.defaultcf.level0_file_num_compaction_trigger = 10;
-    config.writecf.level0_file_num_compaction_trigger = 10;
-
-    open_with_blobs(path, &config, MIN_BLOB_BYTES as u64)
-}
-
 /// The directory of a killed process, with flushed and ingested SSTs, blob files and two WAL files.
-#[derive(Default)]
 pub(super) struct UsedDatabase {
     pub(super) path: PathBuf,
+    data_files: DataFiles,
     /// The same directory at earlier moments.
     pub(super) older_copies: Vec<PathBuf>,
     /// The acknowledged content of each of [`CFS`].
@@ -38,8 +29,13 @@ pub(super) struct UsedDatabase {
 }
 
 impl UsedDatabase {
-    pub(super) fn build(directories: &Directories) -> UsedDatabase {
-        let mut used = UsedDatabase::default();
+    pub(super) fn build(directories: &Directories, data_files: DataFiles) -> UsedDatabase {
+        let mut used = UsedDatabase {
+            path: PathBuf::new(),
+            data_files,
+            older_copies: Vec::new(),
+            rows: BTreeMap::new(),
+        };
         let path = directories.fresh();
         let copy = || {
             let copy = directories.fresh();
@@ -47,13 +43,13 @@ impl UsedDatabase {
             copy
         };
 
-        let engine = open(&path).unwrap();
+        let engine = used.open(&path).unwrap();
         used.write(&engine, "first run");
         used.older_copies.push(copy());
         drop(engine);
 
         // The write column family still needs the WAL file that this flush closes.
-        let engine = open(&path).unwrap();
+        let engine = used.open(&path).unwrap();
         used.write(&engine, "half flushed");
         used.older_copies.push(copy());
         engine.flush(&[Cf::Default]).unwrap();
@@ -69,6 +65,16 @@ impl UsedDatabase {
 
         used.path = copy();
         used
+    }
+
+    /// Opens the database or a copy of it. The engine starts no compaction by itself.
+    pub(super) fn open(&self, path: &Path) -> Result<RocksEngine> {
+        let mut config = Config::default();
+        config.max_open_files = MAX_OPEN_FILES;
+        config.defaultcf.level0_file_num_compaction_trigger = 10;
+        config.writecf.level0_file_num_compaction_trigger = 10;
+
+        open_with_blobs(path, &config, MIN_BLOB_BYTES as u64, &self.data_files)
     }
 
     fn write(&mut self, engine: &RocksEngine, prefix: &str) {

@@ -25,6 +25,7 @@ const WRITEBACK_BYTES: u64 = 8 << 20;
 pub struct SnapshotFiles {
     dir: PathBuf,
     paths: Vec<Option<PathBuf>>,
+    data_files: DataFiles,
     slot: Slot,
 }
 
@@ -33,6 +34,11 @@ impl SnapshotFiles {
     /// has `None`.
     pub fn paths(&self) -> &[Option<PathBuf>] {
         &self.paths
+    }
+
+    /// Returns the way in which the files were written, which is the way to read them.
+    pub fn data_files(&self) -> &DataFiles {
+        &self.data_files
     }
 }
 
@@ -81,7 +87,6 @@ pub(super) const SHORT: &str = "the snapshot is shorter than its message says";
 /// A snapshot that has not been received completely.
 pub(super) struct Incoming {
     files: SnapshotFiles,
-    data_files: DataFiles,
     /// Bytes received so far.
     received: u64,
     /// The files that have not been started.
@@ -101,9 +106,9 @@ impl Incoming {
             files: SnapshotFiles {
                 dir,
                 paths: Vec::new(),
+                data_files,
                 slot,
             },
-            data_files,
             received: 0,
             described: described.into_iter(),
             open: None,
@@ -160,10 +165,7 @@ impl Incoming {
     /// Creates the next non-empty file.
     fn next(&mut self) -> io::Result<Option<Open>> {
         let Incoming {
-            files,
-            data_files,
-            described,
-            ..
+            files, described, ..
         } = self;
         for described in described {
             if described.get_size() == 0 {
@@ -172,7 +174,7 @@ impl Incoming {
             }
             fs::create_dir_all(&files.dir)?;
             let path = files.dir.join(files.paths.len().to_string());
-            let file = data_files.create(&path)?;
+            let file = files.data_files.create(&path)?;
             let start = file.content().header_bytes();
             files.paths.push(Some(path));
             return Ok(Some(Open {
@@ -206,7 +208,7 @@ mod tests {
             file
         });
         let slot = Slots::default().take(9).unwrap();
-        Incoming::new(dir.join("0"), DataFiles::default(), described.into(), slot)
+        Incoming::new(dir.join("0"), DataFiles::plain(), described.into(), slot)
     }
 
     fn entries(dir: &Path) -> usize {

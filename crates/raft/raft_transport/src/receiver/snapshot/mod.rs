@@ -371,7 +371,7 @@ mod tests {
             Arc::new(FullInbox),
             identity,
             dir.clone(),
-            DataFiles::default(),
+            DataFiles::plain(),
             runtime,
         );
         let receiver = Arc::new(receiver.unwrap());

@@ -141,6 +141,7 @@ impl Parts {
 mod tests {
     use std::time::Duration;
 
+    use data_files::DataFiles;
     use kvproto::raft_serverpb::SnapshotCFFile;
     use runtime::VirtualClock;
 
@@ -164,7 +165,7 @@ mod tests {
         let slot = Slots::default().take(100).unwrap();
         let mut incoming = Incoming::new(
             dir.path().join("part"),
-            Default::default(),
+            DataFiles::plain(),
             vec![file],
             slot,
         );

@@ -37,7 +37,7 @@ impl Fixture {
         region.set_end_key(b"m".to_vec());
         region.set_peers([1, 2, 3].map(peer).to_vec().into());
 
-        let meta = StoreMeta::new(1, 1, Default::default());
+        let meta = StoreMeta::new(1, 1, crate::StoreHooks::default());
         meta.set_cluster_version(&store_version("8.5.5"));
 
         let mut progress = raft_node().prs().clone();

@@ -1,6 +1,5 @@
 //! Creates a Raft group from its persisted state, or without any.
 
-use data_files::DataFiles;
 use engine_traits::KvEngine;
 use kvproto_messages::metapb;
 use kvproto_messages::raft_serverpb::{
@@ -20,7 +19,6 @@ impl<L: RaftLog> RaftGroup<L> {
     pub(in crate::peer) fn load(
         context: StoreContext<L>,
         engine: &impl KvEngine,
-        data_files: &DataFiles,
         state: RegionLocalState,
     ) -> Result<Self> {
         let region_id = state.get_region().get_id();
@@ -33,6 +31,7 @@ impl<L: RaftLog> RaftGroup<L> {
         }
 
         let restore_dir = context.restore_dir(region_id);
+        let data_files = &context.data_files;
         let state = snapshot::resume(engine, &context.log, &restore_dir, data_files, state)?;
         let region = state.get_region();
 

@@ -212,7 +212,7 @@ fn check_locks(facts: &Facts<'_>, request: &ReadIndexRequest) -> LockCheck {
     });
 
     let start_ts = request.get_start_ts();
-    let checker = facts.meta.and_then(|meta| meta.lock_checker.get());
+    let checker = facts.meta.and_then(|meta| meta.hooks.lock_checker.as_ref());
     let Some(checker) = checker.filter(|_| start_ts != 0) else {
         return LockCheck::Passed;
     };

@@ -64,7 +64,7 @@ impl<L: RaftLog> Peer<L> {
         };
 
         let facts = self.group.facts();
-        let hook = facts.meta.and_then(|meta| meta.term_renewal_hook.get());
+        let hook = facts.meta.and_then(|meta| meta.hooks.term_renewal.as_ref());
 
         match (renewal, hook) {
             (Renewal::AfterLocks, Some(hook)) => hook(facts.region_id(), facts.peer_id()),

@@ -53,8 +53,9 @@ impl<L: RaftLog> Peer<L> {
     /// engine.
     pub(crate) fn make_snapshot<E: KvEngine>(&self, engine: &E) -> Option<MakeSnapshot<E>> {
         let mut snapshot = self.group.outgoing_snapshot();
+        let data_files = &self.group.context().data_files;
 
-        snapshot.make(&self.group.facts(), engine, self.is_applying())
+        snapshot.make(&self.group.facts(), engine, data_files, self.is_applying())
     }
 
     /// Takes the result of snapshot generation. raft-rs sends the snapshot when it next replicates

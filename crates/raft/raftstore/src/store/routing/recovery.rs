@@ -81,8 +81,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Replaces the stand-in for a replica of an old copy with the fenced replica itself.
     pub(super) fn load_old_copy(&mut self, region_id: u64, now: Instant) -> Result<()> {
         if let Some(stand_in) = self.peers.get(region_id)
-            && let Some(peer) =
-                loading::load_old_copy(&self.context, &self.engine, self.meta(), stand_in, now)?
+            && let Some(peer) = loading::load_old_copy(&self.context, &self.engine, stand_in, now)?
         {
             self.add_loaded(Loaded::Peer(peer));
         }

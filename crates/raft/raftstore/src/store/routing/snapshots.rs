@@ -67,7 +67,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn receive_snapshot(
         &mut self,
         message: RaftMessage,
-        mut files: SnapshotFiles,
+        files: SnapshotFiles,
         now: Instant,
     ) -> Result<bool> {
         let region_id = message.get_region_id();
@@ -91,8 +91,6 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 .notify_overlapped(&message, &range, Need::Snapshot);
             return Ok(false);
         }
-
-        files.data_files = self.shard.meta().data_files().clone();
 
         // The round also releases the claim of a snapshot that the peer rejects.
         let expected = peer.expect_snapshot(snapshot, files);
@@ -123,7 +121,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 tracing::warn!(region_id, error = what, "snapshot rejected");
                 peer.fail_pending_requests();
 
-                let loaded = loading::reload(&self.context, &self.engine, self.shard.meta(), peer)?;
+                let loaded = loading::reload(&self.context, &self.engine, peer)?;
                 self.peers.remove(region_id);
                 self.add_loaded(loaded);
             }

@@ -14,6 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine, Peekable, WriteOptions};
 use kvproto_messages::metapb::{Peer, Region};
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
 use raftstore::{
     Applied, ApplyTask, Applying, Config, Event, Output, SnapshotFiles, StagedSsts, Store,
-    StoreContext, states,
+    StoreContext, StoreHooks, states,
 };
 use runtime::{Instant, VirtualClock};
 use tempfile::TempDir;
@@ -45,6 +46,7 @@ pub(crate) struct Node {
     /// Apply results that have not been passed to the store yet.
     pub(crate) applied: Vec<Applied<<MemEngine as KvEngine>::WriteBatch>>,
     pub(crate) workers: Workers,
+    hooks: StoreHooks,
 }
 
 /// The panic payload that kills a store in the middle of a round.
@@ -151,6 +153,7 @@ impl Cluster {
                 submitted: Arc::default(),
                 applied: Vec::new(),
                 workers: Workers::default(),
+                hooks: StoreHooks::default(),
             };
             cluster.nodes.insert(store_id, node);
             cluster.start(store_id);
@@ -211,8 +214,16 @@ impl Cluster {
             log: node.log.clone(),
             seed: self.seed,
             snapshots,
+            data_files: DataFiles::plain(),
         };
-        let mut store = Store::open(context, node.engine.clone(), now).unwrap();
+        let staged = self.dir.path().join(format!("import-{store_id}"));
+        let hooks = StoreHooks {
+            staged_ssts: Some(StagedSsts::open(staged, DataFiles::plain())),
+            ..node.hooks.clone()
+        };
+        let shards = Store::open_shards(context, node.engine.clone(), hooks, 1, now);
+        let mut store = shards.unwrap().remove(0);
+
         let (early, dies) = (self.early.clone(), self.crash_at_early_send.clone());
         store.enable_early_send(move |messages| {
             early.lock().extend(messages);
@@ -228,10 +239,20 @@ impl Cluster {
             store.enable_workers();
         }
         store.meta().set_cluster_version(&self.cluster_version);
-        let staged = self.dir.path().join(format!("import-{store_id}"));
-        store.meta().set_staged_ssts(StagedSsts::open(staged));
         node.store = Some(store);
         self.run(store_id);
+    }
+
+    /// Replaces a store that has not voted yet by a new one with `hooks`.
+    pub(crate) fn recreate_with_hooks(&mut self, store_id: u64, hooks: StoreHooks) {
+        let node = self.nodes.get_mut(&store_id).unwrap();
+        node.hooks = hooks;
+        node.log = MemoryLog::new();
+
+        self.start(store_id);
+        if self.has_workers {
+            self.store(store_id).set_offload(workers::OFFLOAD_ALL);
+        }
     }
 
     /// Crashes a store. Unsynced writes are lost, except for a prefix that `crash_seed` selects.
