@@ -5,9 +5,7 @@ use std::time::Duration;
 use embedded::{Db, Error};
 use runtime::Rng;
 use test_case::test_case;
-use test_cluster::{PollPauses, SmallDisk};
-use test_tools::tier::time_limit;
-use tokio::time::Instant;
+use test_cluster::{SmallDisk, Wait};
 
 use crate::put;
 
@@ -57,13 +55,11 @@ async fn database_that_has_filled_its_disk_opens_and_deletes(disk_mib: u64) {
         }
 
         // GC frees the space, so that half as many values fit again.
-        let deadline = Instant::now() + time_limit(Duration::from_secs(60));
-        let mut pauses = PollPauses::start();
+        let mut wait = Wait::up_to(Duration::from_mins(1));
 
         for key in &keys[..keys.len() / 2] {
             while let Err(error) = put(&db, &key.to_be_bytes(), &value) {
-                assert!(Instant::now() < deadline, "{error}");
-                pauses.pause().await;
+                wait.pause(error).await;
             }
         }
     }
