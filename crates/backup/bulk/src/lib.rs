@@ -16,7 +16,6 @@ mod log;
 mod manifest;
 mod monitor;
 mod outage;
-mod range_set;
 mod restore;
 mod scan;
 mod session;

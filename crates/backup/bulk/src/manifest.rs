@@ -6,11 +6,10 @@
 use cluster_control::{Contents, KeyspaceDefinition};
 use kvproto::brpb::BackupMeta;
 use serde::{Deserialize, Serialize};
-use txn_types::KeyRange;
+use txn_types::{KeyRange, RangeSet};
 
 use crate::KeyKind;
 use crate::keys::keyspace_id_in;
-use crate::range_set::RangeSet;
 
 /// Starts the `br_version` of the backups that have a manifest.
 pub(crate) const WRITER: &str = "tikv-ctl";

@@ -18,13 +18,13 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use grpcio::{CallOption, Channel};
 use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse, File};
 use kvproto::kvrpcpb::LockInfo;
-use txn_types::KeyRange;
+use txn_types::{KeyRange, RangeSet};
 
 use crate::error::{Attempt, Failure};
 use crate::keys::{Keys, keyspace_id_in};
 use crate::session::Session;
 use crate::workers::Phase;
-use crate::{Error, Result, Totals, range_set};
+use crate::{Error, Result, Totals};
 
 /// A store may take this long for one part: it may wait for a thread, or for a low rate limit. A
 /// store that hangs is detected earlier, when its region has another leader.
@@ -112,7 +112,7 @@ impl<'a> Scan<'a> {
 
         let mut tasks = Vec::new();
         for (index, range) in ranges.iter().enumerate() {
-            let pieces = range_set::cut(range, &region_starts);
+            let pieces = range.cut(&region_starts);
             tasks.extend(pieces.into_iter().map(|piece| (index, piece)));
         }
 
@@ -282,7 +282,7 @@ impl<'a> Scan<'a> {
 
 /// Returns the smallest range that contains all of `ranges`.
 fn hull_of(ranges: &[KeyRange]) -> Option<KeyRange> {
-    let all = range_set::RangeSet::from_iter(ranges.iter().cloned());
+    let all = RangeSet::from_iter(ranges.iter().cloned());
 
     let first = all.ranges().first()?;
     let last = all.ranges().last()?;

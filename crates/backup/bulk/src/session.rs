@@ -14,7 +14,7 @@ use futures::executor::block_on;
 use grpcio::Channel;
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
-use runtime::{Instant, Runtime};
+use runtime::{Backoff, Instant, Runtime};
 use txn_types::{KeyRange, RAW_TS_AGE_MAX, TimeStamp};
 
 use crate::error::{Attempt, Failure};
@@ -26,8 +26,10 @@ use crate::{Cluster, Error, Monitor, Result};
 /// A step fails after this many timeouts without progress.
 const STALL_TIMEOUTS: u32 = 6;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(10),
+    max: Duration::from_secs(1),
+};
 
 /// The interval at which a wait checks whether the job is to stop.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -140,7 +142,7 @@ impl<'a> Session<'a> {
 
     /// Repeats `step` until it succeeds, fails for good, or has failed for too long.
     pub(crate) fn retry<T>(&self, mut step: impl FnMut() -> Attempt<T>) -> Result<T> {
-        let mut backoff = BACKOFF_MIN;
+        let mut failures = 0;
         let mut stall = Stall::new(self.stall_timeout());
 
         loop {
@@ -155,8 +157,8 @@ impl<'a> Session<'a> {
             }
             stall.record(failure, self.now())?;
 
-            self.sleep(backoff);
-            backoff = BACKOFF_MAX.min(backoff * 2);
+            failures += 1;
+            self.sleep(BACKOFF.pause_after(failures));
         }
     }
 

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use kvproto::brpb::{BackupMeta, File};
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, TimeStamp, overlapping};
 
 use crate::archive::{Archive, Listings};
 use crate::manifest::{Manifest, Section, main_kind_of};
 use crate::monitor::Stop;
 use crate::outage::Storages;
-use crate::range_set::overlapping;
 use crate::{Error, KeyKind, Location, Monitor, Result, Totals};
 
 /// The description of a backup.

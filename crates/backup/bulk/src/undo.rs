@@ -15,7 +15,7 @@ use client::{Gateway, Pair, Ttl};
 use cluster_control::Digest;
 use external_storage::sha256;
 use serde::Serialize;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, RangeSet, TimeStamp};
 
 use crate::barrier::{Barrier, RESUME_TIME};
 use crate::changes::{Batcher, Change, EXPIRY_SLACK_SECONDS, Pass};
@@ -24,7 +24,6 @@ use crate::import::{Sorted, Sorter, temporary_file_error};
 use crate::log::past::Past;
 use crate::log::stored::{StoredLog, show};
 use crate::log::task::Task;
-use crate::range_set::RangeSet;
 use crate::session::Session;
 use crate::{ApiVersion, Cluster, Error, KeyKind, Location, Result};
 

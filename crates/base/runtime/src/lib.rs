@@ -2,6 +2,7 @@
 //! there must never be a third.
 #![doc = include_str!("../README.md")]
 
+mod backoff;
 mod byte_queue;
 mod join;
 mod panics;
@@ -16,6 +17,7 @@ mod time;
 mod timer;
 mod wakeups;
 
+pub use backoff::Backoff;
 pub use byte_queue::{ByteQueue, PushError, QueueClosed};
 pub use join::{JoinError, JoinHandle, panic_message};
 pub use panics::{abort_on_panic, catch_expected_panic};

@@ -4,30 +4,21 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use runtime::{Instant, Runtime};
+use runtime::{Backoff, Instant, Runtime};
 
 use crate::{Error, ReadFrom, Result};
 
-/// The bounds of the pause between two attempts. It doubles with each failure.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Backoff {
-    min: Duration,
-    max: Duration,
-}
+/// A failover takes about 500 ms, and a longer backoff would add to it.
+pub(crate) const FOREGROUND_BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(1),
+    max: Duration::from_millis(128),
+};
 
-impl Backoff {
-    /// A failover takes about 500 ms, and a longer backoff would add to it.
-    pub(crate) const FOREGROUND: Backoff = Backoff {
-        min: Duration::from_millis(1),
-        max: Duration::from_millis(128),
-    };
-
-    /// For work that no user waits for.
-    pub(crate) const BACKGROUND: Backoff = Backoff {
-        min: Duration::from_millis(100),
-        max: Duration::from_secs(5),
-    };
-}
+/// For work that no user waits for.
+pub(crate) const BACKGROUND_BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(100),
+    max: Duration::from_secs(5),
+};
 
 /// Counts the requests that a store may have executed, or may yet execute, without the client
 /// having seen the result.
@@ -131,15 +122,11 @@ impl<'a> Attempts<'a> {
 
     /// Like [`back_off`](Self::back_off), for a store that has asked for a pause.
     pub(crate) async fn back_off_at_least(&mut self, least: Duration, error: Error) -> Result<()> {
-        let Backoff { min, max } = self.backoff;
-        let backoff = match self.failures.checked_sub(1) {
-            None => Duration::ZERO,
-            Some(doublings) => min.saturating_mul(2_u32.saturating_pow(doublings)),
-        };
+        let backoff = self.backoff.pause_after(self.failures);
         self.failures = self.failures.saturating_add(1);
 
         // The jitter keeps transactions that have conflicted from meeting again.
-        let half = backoff.min(max) / 2;
+        let half = backoff / 2;
         let jitter = Duration::from_micros(self.runtime.rng.below(half.as_micros() as u64 + 1));
         let pause = least.max(half + jitter);
 
@@ -177,8 +164,8 @@ mod tests {
         let runtime = stepper.runtime();
         let start = runtime.clock.now();
         let timeout = Duration::from_secs(2);
-        let Backoff { min, max } = Backoff::FOREGROUND;
-        let mut attempts = Attempts::new(&runtime, timeout, Backoff::FOREGROUND);
+        let Backoff { min, max } = FOREGROUND_BACKOFF;
+        let mut attempts = Attempts::new(&runtime, timeout, FOREGROUND_BACKOFF);
 
         let mut pauses = Vec::new();
         let error = loop {
@@ -205,7 +192,7 @@ mod tests {
         let timeout = Duration::from_secs(2);
         let unavailable = |reason: &str| Error::Unavailable(reason.to_owned());
 
-        let mut attempts = Attempts::new(&runtime, timeout, Backoff::FOREGROUND);
+        let mut attempts = Attempts::new(&runtime, timeout, FOREGROUND_BACKOFF);
         let first = stepper.block_on(attempts.back_off(unavailable("disk full")));
         assert_eq!(first, Ok(()));
 

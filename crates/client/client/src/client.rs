@@ -7,7 +7,7 @@ use std::time::Duration;
 use runtime::Runtime;
 use txn_types::TimeStamp;
 
-use crate::attempts::Backoff;
+use crate::attempts::FOREGROUND_BACKOFF;
 use crate::background::Background;
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::lock_resolver::LockResolver;
@@ -40,7 +40,7 @@ impl Client {
         keyspace_id: Option<u32>,
         config: &Config,
     ) -> Client {
-        let cluster = Cluster::new(runtime, pd, stores, config.timeout, Backoff::FOREGROUND);
+        let cluster = Cluster::new(runtime, pd, stores, config.timeout, FOREGROUND_BACKOFF);
 
         Client::of(&cluster, keyspace_id, config.lock_ttl)
     }

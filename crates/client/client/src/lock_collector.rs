@@ -12,7 +12,7 @@ use kvproto::kvrpcpb::{KeyError, LockInfo, Op, ScanLockRequest};
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp, successor};
 
-use crate::attempts::Backoff;
+use crate::attempts::BACKGROUND_BACKOFF;
 use crate::batches::concurrently;
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::lock_resolver::{LockGroup, LockResolver, Outcome, Status, is_pessimistic, rejected};
@@ -82,7 +82,7 @@ impl LockCollector {
         stores: Arc<dyn Transport>,
         page_limit: u32,
     ) -> LockCollector {
-        let cluster = Cluster::new(runtime, pd, stores, CALL_TIMEOUT, Backoff::BACKGROUND);
+        let cluster = Cluster::new(runtime, pd, stores, CALL_TIMEOUT, BACKGROUND_BACKOFF);
         let router = Arc::new(Router::new(cluster, Keyspace::new(KeyMode::Txn, None)));
 
         LockCollector {

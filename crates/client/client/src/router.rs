@@ -12,10 +12,10 @@ use futures::future::{BoxFuture, Either, select};
 use kvproto::errorpb;
 use kvproto::metapb::Peer;
 use pd_client::RegionWithLeader;
-use runtime::Runtime;
+use runtime::{Backoff, Runtime};
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::attempts::{Attempts, Backoff, Resend};
+use crate::attempts::{Attempts, Resend};
 use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};

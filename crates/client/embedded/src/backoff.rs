@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
-use runtime::{Instant, Runtime};
+use runtime::{Backoff, Instant, Runtime};
 
 /// Most pauses wait for one sync of the WAL.
-const PAUSE_MICROS_MIN: u64 = 500;
-const PAUSE_MICROS_MAX: u64 = 64_000;
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_micros(500),
+    max: Duration::from_millis(64),
+};
 
-/// Exponential backoff with jitter, up to a timeout.
-pub(crate) struct Backoff<'a> {
+/// Spaces the attempts of one call by a backoff with jitter, up to a timeout.
+pub(crate) struct Attempts<'a> {
     runtime: &'a Runtime,
     started_at: Instant,
     timeout: Duration,
-    pause_micros: u64,
+    failures: u32,
 }
 
-impl<'a> Backoff<'a> {
-    pub(crate) fn new(runtime: &'a Runtime, timeout: Duration) -> Backoff<'a> {
-        Backoff {
+impl<'a> Attempts<'a> {
+    pub(crate) fn new(runtime: &'a Runtime, timeout: Duration) -> Attempts<'a> {
+        Attempts {
             runtime,
             started_at: runtime.clock.now(),
             timeout,
-            pause_micros: PAUSE_MICROS_MIN,
+            failures: 0,
         }
     }
 
@@ -33,11 +35,11 @@ impl<'a> Backoff<'a> {
             return Err(error);
         }
 
-        let jitter_micros = self.runtime.rng.below(self.pause_micros);
-        let pause = Duration::from_micros(self.pause_micros + jitter_micros);
-        self.runtime.timer.sleep(pause).await;
+        self.failures = self.failures.saturating_add(1);
+        let pause = BACKOFF.pause_after(self.failures);
+        let jitter = Duration::from_micros(self.runtime.rng.below(pause.as_micros() as u64));
 
-        self.pause_micros = PAUSE_MICROS_MAX.min(self.pause_micros * 2);
+        self.runtime.timer.sleep(pause + jitter).await;
         Ok(())
     }
 }

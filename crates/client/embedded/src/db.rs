@@ -65,7 +65,7 @@ impl Db {
         _options: TransactionOptions,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
-        let mut backoff = self.0.services.backoff();
+        let mut attempts = self.0.services.attempts();
 
         loop {
             let mut transaction = self.begin().await?;
@@ -73,7 +73,7 @@ impl Db {
 
             match transaction.commit().await {
                 Ok(_) => return Ok(output),
-                Err(error) if error.is_retryable() => backoff.pause_after(error).await?,
+                Err(error) if error.is_retryable() => attempts.pause_after(error).await?,
                 Err(error) => return Err(error.into()),
             }
         }

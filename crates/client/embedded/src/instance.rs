@@ -19,7 +19,7 @@ use runtime::{Runtime, ShutdownTrigger};
 use txn_types::TimeStamp;
 use yatp::{Pool, TaskOptions};
 
-use crate::backoff::Backoff;
+use crate::backoff::Attempts;
 use crate::directory::Directory;
 use crate::error::is_transient;
 use crate::failure::Failure;
@@ -116,8 +116,8 @@ impl Instance {
 }
 
 impl Services {
-    pub(crate) fn backoff(&self) -> Backoff<'_> {
-        Backoff::new(&self.runtime, self.timeout)
+    pub(crate) fn attempts(&self) -> Attempts<'_> {
+        Attempts::new(&self.runtime, self.timeout)
     }
 
     /// Repeats a call while it meets an overload or a commit in flight.
@@ -125,13 +125,13 @@ impl Services {
         &'a self,
         attempt: impl Fn(&'a dyn Store) -> Call<'a, T>,
     ) -> storage::Result<T> {
-        let mut backoff = self.backoff();
+        let mut attempts = self.attempts();
 
         loop {
             match attempt(self.store.as_ref()).await {
                 // A commit whose sync has failed never releases its memory locks.
                 Err(error) if is_transient(&error) && !self.failure.is_set() => {
-                    backoff.pause_after(error).await?;
+                    attempts.pause_after(error).await?;
                 }
                 result => return result,
             }

@@ -3,50 +3,25 @@
 
 use std::sync::LazyLock;
 
-use txn_types::{Key, KeyRange, reserved};
+use txn_types::{Key, KeyRange, RangeSet, reserved};
 
 use crate::denial::Denial;
 use crate::grant::{Grant, KeyKind};
 use crate::role::Role;
 
-/// Sorted ranges that neither overlap nor touch.
-#[derive(Clone, Debug, Default)]
-struct RangeSet(Vec<KeyRange>);
+/// Returns whether both bounds are within one range of `set`, or at its end. So an inverted range
+/// cannot reach other keys, however its handler reads it.
+fn covers(set: &RangeSet, start: &[u8], end: &[u8]) -> bool {
+    // Only the last range that begins at or before `start` can have it.
+    let ranges = set.ranges();
+    let count = ranges.partition_point(|range| *range.start <= *start);
+    let Some(range) = ranges[..count].last() else {
+        return false;
+    };
 
-impl RangeSet {
-    fn insert(&mut self, range: KeyRange) {
-        self.0.push(range);
-        self.0.sort_by(|left, right| left.start.cmp(&right.start));
-
-        self.0.dedup_by(|next, previous| {
-            let is_joined = previous.end.is_empty() || next.start <= previous.end;
-            if is_joined && !ends_within(&next.end, previous) {
-                previous.end = std::mem::take(&mut next.end);
-            }
-            is_joined
-        });
-    }
-
-    /// Returns the only range that can contain `key`.
-    fn candidate(&self, key: &[u8]) -> Option<&KeyRange> {
-        let count = self.0.partition_point(|range| *range.start <= *key);
-        self.0[..count].last()
-    }
-
-    fn contains(&self, key: &[u8]) -> bool {
-        self.candidate(key)
-            .is_some_and(|range| range.ends_after(key))
-    }
-
-    /// Both bounds must be within one range, or at its end. So an inverted range cannot reach other
-    /// keys, however its handler reads it.
-    fn covers(&self, start: &[u8], end: &[u8]) -> bool {
-        self.candidate(start).is_some_and(|range| {
-            let has_start = range.ends_after(start) || *range.end == *start;
-            let has_end = ends_within(end, range) && (end.is_empty() || *range.start <= *end);
-            has_start && has_end
-        })
-    }
+    let has_start = range.ends_after(start) || *range.end == *start;
+    let has_end = ends_within(end, range) && (end.is_empty() || *range.start <= *end);
+    has_start && has_end
 }
 
 /// Returns whether the end bound `end` is at or below that of `range`.
@@ -104,18 +79,18 @@ impl Keys {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.raw.0.is_empty() && self.txn.0.is_empty()
+        self.raw.ranges().is_empty() && self.txn.ranges().is_empty()
     }
 
     /// Returns whether these are all keys of both kinds.
     #[must_use]
     pub fn is_everything(&self) -> bool {
-        self.raw.covers(b"", b"") && self.txn.covers(b"", b"")
+        covers(&self.raw, b"", b"") && covers(&self.txn, b"", b"")
     }
 
     pub(crate) fn includes(&self, other: &Keys) -> bool {
         [KeyKind::Raw, KeyKind::Txn].into_iter().all(|kind| {
-            let is_covered = |range: &KeyRange| self.set(kind).covers(&range.start, &range.end);
+            let is_covered = |range: &KeyRange| covers(self.set(kind), &range.start, &range.end);
             other.ranges(kind).iter().all(is_covered)
         })
     }
@@ -123,7 +98,7 @@ impl Keys {
     /// Returns the ranges of one kind, in order.
     #[must_use]
     pub fn ranges(&self, kind: KeyKind) -> &[KeyRange] {
-        &self.set(kind).0
+        self.set(kind).ranges()
     }
 
     /// Returns whether `key` is granted.
@@ -156,7 +131,7 @@ impl Keys {
     pub fn check_range(&self, kind: KeyKind, start: &[u8], end: &[u8]) -> Result<(), Denial> {
         let is_reserved = || kind == KeyKind::Raw && reaches_reserved_values(start, end);
 
-        if self.set(kind).covers(start, end) && (!is_reserved() || self.is_everything()) {
+        if covers(self.set(kind), start, end) && (!is_reserved() || self.is_everything()) {
             return Ok(());
         }
 

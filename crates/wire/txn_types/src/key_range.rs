@@ -61,6 +61,25 @@ impl KeyRange {
         both.ends_after(&both.start).then_some(both)
     }
 
+    /// Cuts the range at those of the sorted `keys` that lie inside it.
+    #[must_use]
+    pub fn cut(&self, keys: &[Vec<u8>]) -> Vec<KeyRange> {
+        let first = keys.partition_point(|key| *key <= self.start);
+        let inside = keys[first..].iter().take_while(|key| self.ends_after(key));
+
+        let mut pieces = Vec::new();
+        let mut start = &self.start;
+        for key in inside {
+            if key > start {
+                pieces.push(KeyRange::new(start, key));
+                start = key;
+            }
+        }
+
+        pieces.push(KeyRange::new(start, &self.end));
+        pieces
+    }
+
     /// Encodes the bounds of a range of user keys. Empty bounds stay empty.
     #[must_use]
     pub fn encoded(&self) -> KeyRange {

@@ -23,7 +23,7 @@ use crate::keys::Keys;
 use crate::manifest::{CopyMode, Section};
 use crate::scan::{Part, Scan};
 use crate::workers::Phase;
-use crate::{Error, KeyKind, Result, range_set};
+use crate::{Error, KeyKind, Result};
 
 /// Compression takes most of the time of a backup.
 const ZSTD_LEVEL: i32 = 1;
@@ -65,7 +65,7 @@ impl Backup<'_> {
         let covered = self.parts.lock().covered(section.kind);
 
         let gaps = ranges.flat_map(|range| covered.gaps_in(range));
-        let missing: Vec<KeyRange> = gaps.flat_map(|gap| range_set::cut(&gap, &bounds)).collect();
+        let missing: Vec<KeyRange> = gaps.flat_map(|gap| gap.cut(&bounds)).collect();
 
         let take = |_, part: Part| {
             let part = copied_part(section, copy, part)?;

@@ -6,11 +6,10 @@ use cluster_control::Contents;
 use cluster_control::extension::Extension;
 use kvproto::brpb::{BackupRange, File};
 use serde::{Deserialize, Serialize};
-use txn_types::KeyRange;
+use txn_types::{KeyRange, RangeSet, overlapping};
 
 use crate::KeyKind;
 use crate::manifest::{CopyMode, Segment};
-use crate::range_set::{RangeSet, overlapping};
 
 /// What a checkpoint records of a part, beside its range and its files.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,10 +1,9 @@
 //! The pairs of a base backup, read from its files. It keeps the files of one range in memory.
 
-use txn_types::{Key, KeyRange, Write, WriteType};
+use txn_types::{Key, KeyRange, RangeSet, Write, WriteType, overlapping};
 
 use super::fold::{damaged, raw_change};
 use crate::changes::Change;
-use crate::range_set::{RangeSet, overlapping};
 use crate::sst::SstReader;
 use crate::stored::{FileGroup, StoredBackup};
 use crate::{KeyKind, Monitor, Result};

@@ -10,7 +10,9 @@ use api_version::{ApiV2, ApiVersion, KvFormat as _};
 use kvproto::brpb::{DataFileInfo, FileType};
 use log_format::objects::ChainId;
 use log_format::{copy_number_of, term_of};
-use txn_types::{Key, KeyRange, TS_LEN, TimeStamp, Write, WriteType, user_keys_in};
+use txn_types::{
+    Key, KeyRange, RangeSet, TS_LEN, TimeStamp, Write, WriteType, index_containing, user_keys_in,
+};
 
 use super::base_pairs::BasePairs;
 use super::flushes::Flush;
@@ -18,7 +20,6 @@ use super::gaps::WholeCopy;
 use super::past::{Cut, Past};
 use crate::changes::Change;
 use crate::import::{Sorted, Sorter, temporary_file_error};
-use crate::range_set::{RangeSet, index_of};
 use crate::{Error, KeyKind, Result};
 
 /// The byte between the key and the timestamp of a sorted entry. The entries of the log that count
@@ -155,7 +156,7 @@ impl Past<'_> {
         {
             let (key, ts) = Key::split_on_ts_for(versioned_key).map_err(damaged)?;
 
-            let index = index_of(parts, |part| &part.range, key);
+            let index = index_containing(parts, |part| &part.range, key);
             let Some(part) = index
                 .map(|index| &parts[index])
                 .filter(|part| ts <= part.until)

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use cluster_control::range_checkpoints::RangeCheckpoints;
 use log_format::objects::ChainId;
 use log_format::{GapReport, RangeCopy};
-use txn_types::{KeyRange, TimeStamp, hull, user_keys_in};
-
-use crate::range_set::RangeSet;
+use txn_types::{KeyRange, RangeSet, TimeStamp, hull, user_keys_in};
 
 /// A range deletion, an ingest or a recovery around which a log cannot restore some times.
 #[derive(Clone, Debug, PartialEq, Eq)]

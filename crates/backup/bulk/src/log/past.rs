@@ -1,6 +1,6 @@
 //! The source of a log at a past time, from one base and the log since then. It needs no cluster.
 
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, RangeSet, TimeStamp};
 
 use super::base_pairs::BasePairs;
 use super::catalog::Base;
@@ -9,7 +9,6 @@ use super::gaps::LogGap;
 use super::stored::{StoredLog, describe_windows, show};
 use crate::changes::Change;
 use crate::outage::Storages;
-use crate::range_set::RangeSet;
 use crate::stored::StoredBackup;
 use crate::{Error, KeyKind, Monitor, Result};
 

@@ -5,12 +5,11 @@ use std::fmt;
 
 use cluster_control::Digest;
 use log_format::RangeDigest;
-use txn_types::{KeyRange, TimeStamp, user_keys_in};
+use txn_types::{KeyRange, RangeSet, TimeStamp, index_containing, overlapping, user_keys_in};
 
 use super::past::{Cut, Past};
 use super::stored::{LogSummary, StoredLog, show};
 use crate::outage::Storages;
-use crate::range_set::{RangeSet, index_of, overlapping};
 use crate::{Error, KeyKind, Location, Monitor, Result};
 
 /// How far a base and the log since then are proven equal to their source. Raw keys with a TTL are
@@ -116,7 +115,7 @@ impl Past<'_> {
 
         for kind in [KeyKind::Txn, KeyKind::Raw] {
             self.for_each_pair(cuts, &folded, kind, |pair| {
-                let index = index_of(cuts, |cut| &cut.range, &pair.key);
+                let index = index_containing(cuts, |cut| &cut.range, &pair.key);
 
                 if let (Some(index), Some(value), None) = (index, &pair.value, pair.expires_at) {
                     digests[index].add_pair(&pair.key, value, 0);

@@ -25,7 +25,7 @@ use external_storage::sha256;
 use kvproto::brpb::File;
 use parking_lot::Mutex;
 use protobuf::Message as _;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
 
 use self::keyspaces::KeyspaceIds;
 pub use self::point::{PointRestore, PointRestoreSummary};
@@ -34,7 +34,6 @@ use self::target::{Target, Unit};
 use self::zones::{Rewrite, Zone};
 use crate::check::{Caveat, OtherKeys, Verdict, mismatch};
 use crate::manifest::{Section, WRITER};
-use crate::range_set::{RangeSet, overlapping};
 use crate::session::Session;
 use crate::stored::StoredBackup;
 use crate::workers::Phase;

@@ -12,7 +12,7 @@
 //! The record in PD lasts until the end, and lets the same restore resume at step 3.
 
 use api_version::ApiVersion;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, RangeSet, TimeStamp};
 
 use super::record::Record;
 use super::zones::{Zone, zones_of};
@@ -23,7 +23,6 @@ use crate::keys::keyspace_id_in;
 use crate::log::fold::Folded;
 use crate::log::past::Past;
 use crate::log::stored::StoredLog;
-use crate::range_set::RangeSet;
 use crate::session::Session;
 use crate::{Cluster, Error, Location, LogComparison, Result};
 

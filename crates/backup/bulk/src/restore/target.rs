@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use api_version::ApiVersion;
 use cluster_control::{Contents, DigestRequest};
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
 
 use super::download::Download;
 use super::turns::Turns;
@@ -18,7 +18,6 @@ use crate::check::{OtherKeys, TotalsComparison, Verdict};
 use crate::ingest::{Loader, REGION_BYTES};
 use crate::keys::Keys;
 use crate::manifest::{CopyMode, Section};
-use crate::range_set::{RangeSet, overlapping};
 use crate::session::Session;
 use crate::stored::{FileGroup, StoredBackup};
 use crate::workers::{Phase, Renew};

@@ -6,11 +6,10 @@
 use api_version::ApiVersion;
 use cluster_control::KeyspaceDefinition;
 use kvproto::keyspacepb::KeyspaceState;
-use txn_types::KeyRange;
+use txn_types::{KeyRange, RangeSet, overlapping};
 
 use super::RestoreOptions;
 use crate::manifest::{Section, Segment};
-use crate::range_set::{self, RangeSet, overlapping};
 use crate::stored::StoredBackup;
 use crate::{Error, KeyKind, Result};
 
@@ -170,7 +169,7 @@ fn all_keyspaces(backup: &StoredBackup, section: &Section) -> Result<Vec<Zone>> 
     let bounds = [all_ids.start.clone(), all_ids.end.clone()];
 
     for gap in named.gaps_in(&section.range) {
-        for range in range_set::cut(&gap, &bounds) {
+        for range in gap.cut(&bounds) {
             if !all_ids.contains(&range.start) {
                 zones.push(Zone {
                     kind: section.kind,

@@ -139,10 +139,8 @@ async fn update_barrier(
             .await
             .map(|()| None);
     }
-    if client
-        .set_gc_barrier(scope, &barrier.id, barrier.ts, barrier.ttl)
-        .await?
-    {
+    let is_set = client.set_gc_barrier(scope, &barrier.id, barrier.ts, barrier.ttl);
+    if is_set.await? {
         return Ok(None);
     }
 

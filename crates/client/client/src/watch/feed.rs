@@ -18,7 +18,7 @@ use kvproto::cdcpb::{
     Event_oneof_event as Payload,
 };
 use kvproto::metapb::Peer;
-use runtime::{Instant, Sleep};
+use runtime::{Backoff, Instant, Sleep};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::matcher::{Committed, Matcher};
@@ -33,9 +33,11 @@ use crate::{Client, Error, Rejection, RejectionKind, Result};
 /// Stores choose the form of their messages by the version of TiCDC that a client claims.
 const PROTOCOL_VERSION: &str = "8.5.0";
 
-/// The pause before a span's second retry. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(5);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The pauses from a span's second retry on. Its first retry is immediate.
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(5),
+    max: Duration::from_millis(500),
+};
 /// A span tries the peers of its region in turn, and asks PD after this many failures.
 const FAILURES_PER_LOOKUP: u32 = 4;
 
@@ -211,13 +213,10 @@ impl Feed {
     }
 
     fn retry(&mut self, mut span: Span) {
-        let pause = match span.failures.checked_sub(1) {
-            None => Duration::ZERO,
-            Some(doublings) => BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(doublings)),
-        };
+        let pause = BACKOFF.pause_after(span.failures);
 
         span.failures = span.failures.saturating_add(1);
-        self.wait(span, pause.min(BACKOFF_MAX));
+        self.wait(span, pause);
     }
 
     /// Subscribes to one region of the waiting spans.

@@ -296,7 +296,7 @@ fn interleaved_commits_are_atomic_for_readers_and_across_a_power_loss() {
                 assert!(count >= count_min, "seed {seed}");
 
                 disks.push((count, engine.crash_torn(seed)));
-                db.0.services.backoff().pause_after(()).await.unwrap();
+                db.0.services.attempts().pause_after(()).await.unwrap();
             }
             disks
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use grpcio::{Channel, Client, RpcStatusCode};
 use parking_lot::Mutex;
-use runtime::Instant;
+use runtime::{Backoff, Instant};
 use security::connect_link;
 
 use super::connection::{Link, LinkReader};
@@ -21,9 +21,11 @@ use crate::identity::TARGET_HEADER;
 /// A dialer receives only pings.
 const RESPONSE_BYTES_MAX: usize = 1 << 10;
 
-/// The pause before the second attempt. It doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pauses from the second attempt on.
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(100),
+    max: Duration::from_secs(30),
+};
 /// From this pause on, a stream whose links keep breaking is reported.
 const REPORTED_PAUSE: Duration = Duration::from_secs(3);
 
@@ -39,7 +41,7 @@ pub(crate) struct Dialer {
     store_id: u64,
     links: Arc<Links>,
     threads: Arc<LinkThreads>,
-    backoff: Mutex<Backoff>,
+    attempts: Mutex<Attempts>,
     suspension: Arc<Mutex<Suspension>>,
 }
 
@@ -60,7 +62,7 @@ impl Dialer {
             store_id,
             links: links.clone(),
             threads: threads.clone(),
-            backoff: Mutex::default(),
+            attempts: Mutex::default(),
             suspension,
         })
     }
@@ -68,7 +70,7 @@ impl Dialer {
     /// Records that its last link has failed while gRPC still worked.
     pub(crate) fn suspend(&self, reason: &str) {
         let now = self.links.runtime.clock.now();
-        let last_attempt = self.backoff.lock().last_attempt;
+        let last_attempt = self.attempts.lock().last_attempt;
 
         if let Some((token, _)) = last_attempt {
             self.suspension.lock().record_failure(token, reason, now);
@@ -119,7 +121,7 @@ impl Dialer {
                 Err(NoOffer::Unreachable) => return None,
                 Err(NoOffer::Declined(reason)) => {
                     fallback = Some(self.fallback(reason));
-                    runtime.timer.sleep(PAUSE_MAX).await;
+                    runtime.timer.sleep(BACKOFF.max).await;
                     continue;
                 }
             };
@@ -128,11 +130,11 @@ impl Dialer {
             let suspended_for = self.suspension.lock().reason(offer.token, now);
             if let Some(reason) = suspended_for {
                 fallback = Some(self.fallback(reason));
-                runtime.timer.sleep(PAUSE_MAX).await;
+                runtime.timer.sleep(BACKOFF.max).await;
                 continue;
             }
 
-            let pause = self.backoff.lock().next(offer.token, now);
+            let pause = self.attempts.lock().next(offer.token, now);
             if pause >= REPORTED_PAUSE && fallback.is_none() {
                 fallback.replace(self.fallback("its links keep breaking".to_owned()));
             }
@@ -208,25 +210,27 @@ pub(crate) struct OpenLink {
 /// Spaces the attempts, including those that succeed. If a network breaks each link soon after its
 /// handshake, the stream then spends most of its time on gRPC.
 #[derive(Default)]
-struct Backoff {
-    pause: Duration,
+struct Attempts {
+    /// The attempts in a row that have failed, or whose link has not lasted.
+    failures: u32,
     /// The token and the time of the last attempt.
     last_attempt: Option<(u128, Instant)>,
 }
 
-impl Backoff {
+impl Attempts {
     /// Returns the pause before the next attempt. A new token shows that the server has restarted,
     /// which explains the end of the last link.
     fn next(&mut self, token: u128, now: Instant) -> Duration {
-        self.pause = match self.last_attempt {
-            Some((last_token, at)) if last_token == token && now < at + PAUSE_MAX => {
-                (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+        self.failures = match self.last_attempt {
+            Some((last_token, at)) if last_token == token && now < at + BACKOFF.max => {
+                self.failures.saturating_add(1)
             }
-            _ => Duration::ZERO,
+            _ => 0,
         };
 
-        self.last_attempt = Some((token, now + self.pause));
-        self.pause
+        let pause = BACKOFF.pause_after(self.failures);
+        self.last_attempt = Some((token, now + pause));
+        pause
     }
 }
 
@@ -239,12 +243,12 @@ mod tests {
     #[test]
     fn backoff_grows_until_a_link_lasts_or_the_server_restarts() {
         let clock = VirtualClock::new();
-        let mut backoff = Backoff::default();
+        let mut history = Attempts::default();
 
         let attempts = [(1, 0), (1, 1), (1, 13), (1, 60), (1, 1), (2, 1)];
         let pauses = attempts.map(|(token, seconds_later)| {
             clock.advance(Duration::from_secs(seconds_later));
-            backoff.next(token, clock.now()).as_millis()
+            history.next(token, clock.now()).as_millis()
         });
 
         assert_eq!(pauses, [0, 100, 200, 0, 100, 0]);

@@ -1,9 +1,9 @@
 //! Sets of keys as sorted ranges, and the search in lists of such ranges.
 
-use txn_types::KeyRange;
+use crate::KeyRange;
 
 /// Returns the items whose ranges overlap `range`. The items are sorted and disjoint.
-pub(crate) fn overlapping<'a, T>(
+pub fn overlapping<'a, T>(
     items: &'a [T],
     range_of: impl Fn(&T) -> &KeyRange,
     range: &KeyRange,
@@ -15,33 +15,19 @@ pub(crate) fn overlapping<'a, T>(
     &items[..count]
 }
 
-/// Cuts `range` at those of the sorted `keys` that lie inside it.
-pub(crate) fn cut(range: &KeyRange, keys: &[Vec<u8>]) -> Vec<KeyRange> {
-    let first = keys.partition_point(|key| *key <= range.start);
-    let inside = keys[first..].iter().take_while(|key| range.ends_after(key));
-
-    let mut pieces = Vec::new();
-    let mut start = &range.start;
-    for key in inside {
-        if key > start {
-            pieces.push(KeyRange::new(start, key));
-            start = key;
-        }
-    }
-
-    pieces.push(KeyRange::new(start, &range.end));
-    pieces
+/// Returns the index of the item whose range has `key`. The items are in key order, and disjoint.
+pub fn index_containing<T>(
+    items: &[T],
+    range_of: fn(&T) -> &KeyRange,
+    key: &[u8],
+) -> Option<usize> {
+    let index = items.partition_point(|item| !range_of(item).ends_after(key));
+    range_of(items.get(index)?).contains(key).then_some(index)
 }
 
 /// A set of keys. Its ranges are sorted, and neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RangeSet(Vec<KeyRange>);
-
-/// Returns the index of the item whose range has `key`. The items are in key order, and disjoint.
-pub(crate) fn index_of<T>(items: &[T], range_of: fn(&T) -> &KeyRange, key: &[u8]) -> Option<usize> {
-    let index = items.partition_point(|item| !range_of(item).ends_after(key));
-    range_of(items.get(index)?).contains(key).then_some(index)
-}
+pub struct RangeSet(Vec<KeyRange>);
 
 impl FromIterator<KeyRange> for RangeSet {
     fn from_iter<I: IntoIterator<Item = KeyRange>>(ranges: I) -> RangeSet {
@@ -65,12 +51,21 @@ impl FromIterator<KeyRange> for RangeSet {
 }
 
 impl RangeSet {
-    pub(crate) fn ranges(&self) -> &[KeyRange] {
+    /// Adds the keys of `range`.
+    pub fn insert(&mut self, range: KeyRange) {
+        let ranges = std::mem::take(&mut self.0);
+        *self = ranges.into_iter().chain([range]).collect();
+    }
+
+    /// Returns the ranges, in key order.
+    #[must_use]
+    pub fn ranges(&self) -> &[KeyRange] {
         &self.0
     }
 
     /// Returns the parts of `range` that are not in the set.
-    pub(crate) fn gaps_in(&self, range: &KeyRange) -> Vec<KeyRange> {
+    #[must_use]
+    pub fn gaps_in(&self, range: &KeyRange) -> Vec<KeyRange> {
         let mut gaps = Vec::new();
         let mut start = &range.start;
 
@@ -88,12 +83,15 @@ impl RangeSet {
         gaps
     }
 
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        index_of(&self.0, |range| range, key).is_some()
+    /// Returns whether `key` is in the set.
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        index_containing(&self.0, |range| range, key).is_some()
     }
 
     /// Returns the keys that are not in `other`.
-    pub(crate) fn without(&self, other: &RangeSet) -> RangeSet {
+    #[must_use]
+    pub fn without(&self, other: &RangeSet) -> RangeSet {
         let gaps = self.0.iter().flat_map(|range| other.gaps_in(range));
         gaps.collect()
     }
@@ -128,7 +126,7 @@ mod tests {
     #[test_case("f-", "f-")]
     fn range_is_cut_only_inside(range: &str, expected: &str) {
         let keys = ["", "b", "c", "c", "d", "e"].map(|key| key.as_bytes().to_vec());
-        assert_eq!(cut(&parse(range)[0], &keys), parse(expected));
+        assert_eq!(parse(range)[0].cut(&keys), parse(expected));
     }
 
     /// Ranges over keys of one byte. The bound 0 stands for the empty key.
