@@ -156,6 +156,13 @@ impl Stores {
                 "version should compatible with version {cluster}, got {store_version}"
             )));
         }
+        if version::has_outdated_revision(&request) {
+            return Err(Error::Refused(format!(
+                "store {store_id} at {} has version {store_version}, of a release before 0.1.4: {}",
+                request.get_address(),
+                version::UPGRADE_STEP
+            )));
+        }
         let store = match self.stores.get(&store_id) {
             Some(known) if is_gone(&known.store) => {
                 return Err(Error::StoreTombstone(store_id));

@@ -17,7 +17,7 @@ impl<E: KvEngine> RaftEngine<E> {
     /// # Errors
     ///
     /// Fails with [`kv::Error::Region`] if this store does not lead the region until the end,
-    /// another check is in progress, or not all stores of the cluster support the check.
+    /// another check is in progress, or the cluster may have a TiKV store.
     pub fn check_consistency(
         &self,
         region_id: u64,

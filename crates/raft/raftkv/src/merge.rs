@@ -21,9 +21,8 @@ impl<E: KvEngine> RaftEngine<E> {
     ///
     /// # Errors
     ///
-    /// Fails with [`kv::Error::Region`] if the regions cannot be merged, a replica of the source is
-    /// down or lags behind, or not all stores of the cluster support merges. Otherwise it fails
-    /// like [`administer`](Self::administer).
+    /// Fails with [`kv::Error::Region`] if the regions cannot be merged, or a replica of the source
+    /// is down or lags behind. Otherwise it fails like [`administer`](Self::administer).
     pub fn merge_region(
         &self,
         ctx: Context,

@@ -7,7 +7,6 @@ mod command;
 mod config;
 mod epoch;
 mod error;
-mod features;
 mod log;
 pub mod members;
 mod meta;
@@ -15,6 +14,7 @@ mod observer;
 pub mod old_copy;
 mod output;
 mod peer;
+mod protocol;
 mod raft_logger;
 mod rejections;
 pub mod round;
@@ -33,7 +33,6 @@ pub use command::{
 };
 pub use config::Config;
 pub use error::{Error, Result};
-pub use features::{Feature, store_version};
 pub use meta::{
     MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport, StoreHooks,
     StoreMeta, TermRenewalHook, shard_of,
@@ -44,6 +43,7 @@ pub use peer::{
     ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
     ReplicaProgress, ReplicaReport, SharedLease, StoreContext, TakeLocks,
 };
+pub use protocol::store_version;
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
 pub use staged::{SstId, StagedSsts, TempFile};
 pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};

@@ -29,7 +29,7 @@ pub(crate) fn hasher() -> RegionHasher<<MemEngine as KvEngine>::Snapshot> {
 /// Corrupts the data of a random replica, or loses the log of its store. Returns once the replica
 /// has left its region.
 pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
-    let diverges = cluster.sizes.is_upgraded && cluster.rng.chance(1, 2);
+    let diverges = !cluster.sizes.has_tikv_store && cluster.rng.chance(1, 2);
     if diverges {
         // A snapshot would copy the divergence to other replicas.
         cluster.pd.halt_scheduling(true).await;
@@ -91,7 +91,7 @@ async fn persist_an_applied_entry(cluster: &Cluster, store_id: u64, region_id: u
 
 /// Checks that all replicas of every region report the same hash.
 pub(crate) async fn check_consistency(cluster: &Cluster) {
-    if !cluster.sizes.is_upgraded {
+    if cluster.sizes.has_tikv_store {
         return;
     }
     for first in cluster.pd.routes() {

@@ -11,6 +11,8 @@ use crate::faults::{self, any_region, attempt};
 
 /// Lets PD merge small regions soon after their split, or turns that off.
 pub(crate) async fn set_checker(cluster: &Cluster, is_on: bool) {
+    let is_on = is_on && !cluster.sizes.has_tikv_store;
+
     let settings = json!({
         "max-merge-region-size": u64::from(is_on),
         "max-merge-region-keys": 25,
@@ -21,6 +23,10 @@ pub(crate) async fn set_checker(cluster: &Cluster, is_on: bool) {
 
 /// Merges a random region into a neighbour. With `races`, the target may be split meanwhile.
 pub(crate) async fn merge(cluster: &Cluster, races: bool) {
+    if cluster.sizes.has_tikv_store {
+        return;
+    }
+
     let Some((source, store, ctx)) = any_region(cluster) else {
         return;
     };

@@ -190,6 +190,10 @@ impl Pair<'_> {
 
     /// Returns whether the merge was prepared.
     async fn merge(&self) -> bool {
+        if self.client.cluster.sizes.has_tikv_store {
+            return false;
+        }
+
         let target = self.route(1).region;
         let reply = self.client.send_to(self.route(0), |store, ctx| {
             store.engine().merge_region(ctx, target).err_into().boxed()

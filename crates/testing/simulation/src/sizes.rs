@@ -21,8 +21,9 @@ pub(crate) struct Sizes {
     /// Every store writes its log on other threads. Otherwise each incarnation chooses.
     pub(crate) has_log_writers: bool,
     has_small_limits: bool,
-    /// All stores have the newest protocol revision.
-    pub(crate) is_upgraded: bool,
+    /// The cluster version tells the stores that one of them may be TiKV's. No region merges then,
+    /// as under PD: its target could not cancel a merge, which may stay prepared for good.
+    pub(crate) has_tikv_store: bool,
     /// Raft messages pass through the real transport. Otherwise no loss is ever reported.
     has_transport: bool,
 }
@@ -32,7 +33,7 @@ impl Sizes {
         Sizes {
             has_log_writers: rng.chance(1, 3),
             has_small_limits: rng.chance(1, 2),
-            is_upgraded: rng.chance(3, 4),
+            has_tikv_store: !rng.chance(3, 4),
             has_transport: rng.chance(1, 2),
         }
     }
@@ -71,9 +72,10 @@ impl Sizes {
     }
 
     pub(crate) fn cluster_version(self) -> String {
-        match self.is_upgraded {
-            true => store_version(COMPATIBLE_VERSION),
-            false => COMPATIBLE_VERSION.to_owned(),
+        if self.has_tikv_store {
+            COMPATIBLE_VERSION.to_owned()
+        } else {
+            store_version(COMPATIBLE_VERSION)
         }
     }
 

@@ -12,6 +12,7 @@ use kvproto::metapb::Store;
 use node_config::{Config, Error, Result};
 use pd_client::PdClient;
 use pd_core::stores::is_gone;
+use pd_core::version::{UPGRADE_STEP, is_outdated};
 use security::Security;
 
 use super::duplicate_store::is_running_at;
@@ -120,6 +121,15 @@ impl Admission<'_> {
             ));
         }
         for other in stores.iter().filter(|it| it.get_id() != id) {
+            if self.runs_outdated(other).await? {
+                return Err(Error::Rejected(format!(
+                    "store {} at {} runs version {}, of a release before 0.1.4: {UPGRADE_STEP}",
+                    other.get_id(),
+                    other.get_address(),
+                    other.get_version()
+                )));
+            }
+
             let is_shared = other.get_address() == store.get_address()
                 || other.get_peer_address() == store.get_peer_address();
             if is_shared && self.runs(other).await {
@@ -159,6 +169,18 @@ impl Admission<'_> {
         // A store registers before it serves, so PD has its current settings now.
         let (registered, _) = self.pd.get_store(store.get_id()).await?;
         Ok(settings::settings_of(&registered).get(key) == Some(value))
+    }
+
+    /// Returns whether `store` runs a release that is too old. A stopped one does not matter: it is
+    /// upgraded before its next start, or PD rejects it.
+    async fn runs_outdated(&self, store: &Store) -> Result<bool> {
+        if !is_outdated(store) || !self.runs(store).await {
+            return Ok(false);
+        }
+
+        // It may have been upgraded and started since PD listed it. It registers before it serves.
+        let (registered, _) = self.pd.get_store(store.get_id()).await?;
+        Ok(is_outdated(&registered))
     }
 
     async fn runs(&self, store: &Store) -> bool {

@@ -199,13 +199,22 @@ fn protocol_revision_of_the_cluster_is_that_of_the_oldest_store() {
     let mut stores = Stores::default();
     for (id, version, cluster) in [
         (1, "8.5.5", "8.5.5"),
-        (2, "8.5.5+raft.1", "8.5.5"),
-        (1, "8.5.5+raft.1", "8.5.5+raft.1"),
+        (2, "8.5.5+raft.5", "8.5.5"),
+        (1, "8.5.5+raft.5", "8.5.5+raft.5"),
         (2, "8.5.5", "8.5.5"),
     ] {
         put(&mut stores, store(id, &format!("a:{id}"), version)).unwrap();
         assert_eq!(stores.cluster_version(), cluster);
     }
+}
+
+#[test]
+fn store_of_an_earlier_revision_is_rejected_by_name() {
+    let rejected = two_stores().plan_put(store(3, "a:3", "8.5.5+raft.4"));
+    let text = rejected.unwrap_err().to_string();
+
+    assert!(text.contains("store 3 at a:3"), "{text}");
+    assert!(text.contains("upgrade all of them to 0.1.4"), "{text}");
 }
 
 #[test]

@@ -25,7 +25,6 @@ use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
-use raftstore::Feature;
 use runtime::Rng;
 use txn_types::TimeStamp;
 
@@ -231,7 +230,7 @@ impl<E: KvEngine> RaftEngine<E> {
         stores.extend(rounds.shared.keys());
         stores.retain(|id| {
             let is_silent = inner.liveness.as_ref().is_some_and(|it| it.is_silent(*id));
-            *id == inner.store_id || (!is_silent && inner.meta.supports(Feature::SafeTs))
+            *id == inner.store_id || (!is_silent && !inner.meta.may_have_tikv_store())
         });
         let broken = inner.regions.safe_ts.take_broken_streams();
         rounds

@@ -36,8 +36,8 @@ use parking_lot::Mutex;
 use runtime::Instant;
 use txn_types::KeyRange;
 
-use crate::features::{Feature, Features};
 use crate::peer::mix;
+use crate::protocol::SharedProtocol;
 use crate::staged::StagedSsts;
 use backlog::Backlog;
 pub(crate) use backlog::{BacklogCharge, BacklogSize};
@@ -68,7 +68,7 @@ pub struct StoreMeta {
     regions: Mutex<Regions>,
     corrupt_files: Mutex<Vec<CorruptFile>>,
     shards: Vec<Mutex<Shard>>,
-    features: Features,
+    protocol: SharedProtocol,
     disks: Disks,
     free_space: FreeSpace,
     backlog: Backlog,
@@ -130,7 +130,7 @@ impl StoreMeta {
             regions: Mutex::default(),
             corrupt_files: Mutex::default(),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
-            features: Features::default(),
+            protocol: SharedProtocol::default(),
             disks: Disks::default(),
             free_space: FreeSpace::default(),
             backlog: Backlog::default(),
@@ -141,25 +141,25 @@ impl StoreMeta {
         }
     }
 
-    /// Records PD's cluster version, which enables the features that all stores support.
+    /// Records PD's cluster version, which may rule out a TiKV store.
     pub fn set_cluster_version(&self, version: &str) {
-        self.features.set_cluster_version(version);
+        self.protocol.set_cluster_version(version);
     }
 
-    /// Returns whether the cluster version leaves features off that
-    /// [`set_stores`](Self::set_stores) might enable.
+    /// Returns whether the cluster version cannot rule out a TiKV store, so that the caller should
+    /// pass the list of stores to [`set_stores`](Self::set_stores).
     pub fn needs_stores(&self) -> bool {
-        !self.features.are_all_in_cluster_version()
+        !self.protocol.is_in_cluster_version()
     }
 
-    /// Records all stores that are not tombstones, which enables the features that they share.
+    /// Records all stores that are not tombstones, which may rule out a TiKV store.
     pub fn set_stores(&self, stores: &[Store]) {
-        self.features.set_stores(stores);
+        self.protocol.set_stores(stores);
     }
 
-    /// Returns whether every store of the cluster supports `feature`.
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.features.has(feature)
+    /// Returns `true` until PD's responses have shown that no store of the cluster is TiKV's.
+    pub fn may_have_tikv_store(&self) -> bool {
+        !self.protocol.is_proven()
     }
 
     /// Sets the order in which the stores campaign after a failure: for the range from each key on,

@@ -17,8 +17,8 @@ use crate::command::{
     AdminCommand, IngestCommand, ReadCommand, Rejection, RequestContext, WriteCommand,
 };
 use crate::epoch::EpochCheck;
+use crate::rejections;
 use crate::staged::Reservation;
-use crate::{Feature, rejections};
 
 type Checked = Result<(), Rejection>;
 
@@ -69,9 +69,8 @@ impl Admission<'_> {
         check_not_merging(facts)?;
         check_not_in_flashback(facts)?;
 
-        let staged = facts.meta.and_then(|meta| meta.staged_ssts());
-        let Some(staged) = staged.filter(|_| facts.supports(Feature::Ingest)) else {
-            return Err(facts.invalid("not all stores support SST ingest yet; finish the upgrade"));
+        let Some(staged) = facts.meta.and_then(|meta| meta.staged_ssts()) else {
+            return Err(facts.invalid("this store has no directory for staged SSTs"));
         };
         if command.ssts.is_empty() {
             return Err(facts.invalid("no SST to ingest"));

@@ -6,7 +6,6 @@
 use kvproto_messages::eraftpb::Entry;
 
 use super::{Facts, Membership, flow};
-use crate::Feature;
 
 /// The log of an idle region is compacted if it has this many bytes, however few its entries are.
 const IDLE_BYTES_MAX: u64 = 64 << 10;
@@ -70,7 +69,7 @@ impl Compaction {
         // smaller than its data.
         let is_left_behind = |peer_id: u64| {
             is_large_and_idle
-                && facts.supports(Feature::SnapshotPrecheck)
+                && !facts.may_have_tikv_store()
                 && flow::is_spared(facts, membership, peer_id)
         };
         let replicated = facts

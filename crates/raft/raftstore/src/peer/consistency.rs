@@ -16,7 +16,7 @@ use kvproto_messages::raft_cmdpb::RaftCmdRequest;
 
 use super::wire::commands;
 use super::{Facts, Membership, Notice, Outbox};
-use crate::{Feature, Rejection, rejections};
+use crate::{Rejection, rejections};
 
 /// The leader waits for the hashes for this many election timeouts.
 const TIMEOUTS_MAX: usize = 12;
@@ -89,7 +89,7 @@ impl Consistency {
     pub(super) fn admit(&self, facts: &Facts<'_>) -> Result<(), Rejection> {
         facts.peer_state().check_leader().map_err(rejections::of)?;
 
-        if !facts.supports(Feature::ConsistencyCheck) {
+        if facts.may_have_tikv_store() {
             let reason = "not all stores support consistency checks: finish the upgrade first";
             return Err(facts.invalid(reason));
         }

@@ -18,7 +18,7 @@ use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 use super::{Facts, Membership, extra_message};
 use crate::log::Position;
 use crate::snapshot::{self, MadeSnapshot, MakeSnapshot, SnapshotFiles};
-use crate::{Feature, states};
+use crate::states;
 
 /// Returns the approximate size of a region's data in bytes, which is at least 1.
 pub(crate) fn approximate_size(engine: &impl KvEngine, region: &Region) -> u64 {
@@ -153,7 +153,7 @@ impl OutgoingSnapshot {
             self.stage = Stage::Idle;
             return None;
         }
-        if !facts.supports(Feature::SnapshotPrecheck) {
+        if facts.may_have_tikv_store() {
             self.stage = Stage::Admitted;
             return None;
         }
@@ -197,7 +197,7 @@ impl OutgoingSnapshot {
         }
 
         let is_awaited = membership.awaits_snapshot(facts, self.follower_id);
-        let has_precheck = facts.supports(Feature::SnapshotPrecheck);
+        let has_precheck = !facts.may_have_tikv_store();
         let ticks_max = 2 * facts.config.heartbeat_ticks;
 
         let mut receivers: Vec<u64> = facts.snapshot_receivers().collect();

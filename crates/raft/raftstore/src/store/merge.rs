@@ -23,7 +23,7 @@ use super::stale_peer::{self, tombstone_message};
 use super::{PeerTable, Shard};
 use crate::epoch::is_older;
 use crate::peer::Peer;
-use crate::{Feature, Result, members, states};
+use crate::{Result, members, states};
 
 /// A source asks its target to cancel the merge after this many election timeouts. The store of the
 /// target's leader may have no working replica of the source, and then never proposes the commit.
@@ -283,7 +283,7 @@ impl Merges {
 
         let epoch = named.get_region_epoch().clone();
         if source.merging_timeouts() >= MERGING_TIMEOUTS_MAX
-            && self.shard.meta().supports(Feature::CancelMerge)
+            && !self.shard.meta().may_have_tikv_store()
         {
             self.submit(named.get_id(), Step::Cancel(epoch));
         } else if local.get_region().region_epoch == named.region_epoch

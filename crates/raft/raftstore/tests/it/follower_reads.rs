@@ -102,13 +102,3 @@ fn lost_request_is_repeated() {
     cluster.live(1);
     assert_eq!(results(&cluster), ["get free: 1"]);
 }
-
-#[test]
-fn follower_of_an_older_cluster_names_the_leader() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(2).meta().set_cluster_version("8.5.5+raft.1");
-    cluster.elect(1);
-    cluster.follower_get(2, 1, "free", 0);
-    cluster.run(2);
-    assert!(results(&cluster)[0].contains("rejected, not leader"));
-}

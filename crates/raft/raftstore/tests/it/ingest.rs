@@ -223,18 +223,6 @@ fn ingest_waits_for_disk_space() {
     assert_eq!(cluster.made, 0);
 }
 
-#[test]
-fn ingest_is_not_proposed_before_all_stores_support_it() {
-    let mut cluster = cluster(Cluster::new);
-    cluster.store(1).meta().set_cluster_version("8.5.5+raft.2");
-    let sst = stage(&mut cluster, &ALL, &["a"], "1");
-    assert!(
-        rejection(&ingest(&mut cluster, 1, &[&sst]))
-            .message
-            .contains("upgrade")
-    );
-}
-
 /// Returns a cluster in which store 3 lacks an ingested file, and has not got its snapshot yet.
 pub(crate) fn cluster_with_missing_file() -> Cluster {
     let mut cluster = cluster(Cluster::new);

@@ -134,16 +134,6 @@ fn merge_of_regions_that_do_not_fit_is_rejected() {
 }
 
 #[test]
-fn merge_waits_for_the_upgrade_of_all_stores() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).meta().set_cluster_version("8.5.5+raft.1");
-    cluster.elect(1);
-    cluster.administer(1, 1, split("m", 2, vec![21, 22, 23]));
-    cluster.live(3);
-    assert!(rejection(&mut cluster, 2, 1).contains("finish the upgrade"));
-}
-
-#[test]
 fn lagging_replica_prevents_the_merge_but_not_writes() {
     let mut cluster = two_regions(Cluster::new(3, 3, Config::default(), 1));
     cluster.crash(3, None);

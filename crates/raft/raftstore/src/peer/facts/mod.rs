@@ -17,7 +17,7 @@ use raft::{ProgressState, ProgressTracker, StateRole};
 
 use crate::command::{ReadView, Rejection};
 use crate::log::Position;
-use crate::{Config, Feature, StoreMeta, members, rejections};
+use crate::{Config, StoreMeta, members, rejections};
 
 /// The state of a Raft group, as one of its peers sees it at one moment.
 #[derive(Clone, Copy)]
@@ -159,9 +159,9 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Returns whether all stores of the cluster support `feature`.
-    pub(super) fn supports(&self, feature: Feature) -> bool {
-        self.meta.is_some_and(|meta| meta.supports(feature))
+    /// See [`StoreMeta::may_have_tikv_store`].
+    pub(super) fn may_have_tikv_store(&self) -> bool {
+        self.meta.is_none_or(StoreMeta::may_have_tikv_store)
     }
 
     /// Returns the state against which the context of a request is checked.

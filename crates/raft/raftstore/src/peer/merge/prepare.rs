@@ -11,9 +11,9 @@ use kvproto_messages::raft_cmdpb::{AdminCmdType, Request};
 use super::IgnoredReply;
 use crate::apply::precedes;
 use crate::command::{AdminCommand, Rejection, WriteCommand};
+use crate::members;
 use crate::peer::admission::Admission;
 use crate::peer::{Facts, Membership, Proposals};
-use crate::{Feature, members};
 
 /// A merge does not start while a replica lacks more entries than this.
 const LOG_GAP_MAX: u64 = 64;
@@ -171,11 +171,6 @@ fn check_target(
         let target_id = requested.get_id();
         facts.invalid(format!("cannot merge into region {target_id}: {reason}"))
     };
-
-    if !facts.supports(Feature::Merge) {
-        let reason = "not all stores support merges: finish the upgrade first";
-        return Err(reject(reason));
-    }
 
     check_regions(facts.region, requested).map_err(reject)?;
     let target = local

@@ -4,7 +4,6 @@ use kvproto_messages::metapb::RegionEpoch;
 use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 
 use super::OutcomeRequest;
-use crate::Feature;
 use crate::apply::CANCELLED_BY_TARGET;
 use crate::peer::wire::{self, commands};
 use crate::peer::{Facts, Notice};
@@ -145,7 +144,7 @@ pub(in crate::peer) fn commit(
 /// Cancels the merges that have named `epoch` of this region. That is always safe: of this command
 /// and `CommitMerge`, only the first in the log takes effect.
 pub(in crate::peer) fn cancel(facts: &Facts<'_>, epoch: &RegionEpoch) -> Option<OutcomeRequest> {
-    if facts.region.get_region_epoch() != epoch || !facts.supports(Feature::CancelMerge) {
+    if facts.region.get_region_epoch() != epoch || facts.may_have_tikv_store() {
         return None;
     }
 

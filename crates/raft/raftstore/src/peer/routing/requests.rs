@@ -4,7 +4,6 @@ use kvproto_messages::raft_cmdpb::{AdminRequest, RaftCmdRequest};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use crate::Feature;
 use crate::command::{
     AdminCommand, FollowerRead, IngestCommand, ReadCommand, Rejection, Reply, WriteCommand,
 };
@@ -64,7 +63,7 @@ impl<L: RaftLog> Peer<L> {
     /// Serves a linearizable read, whether or not this peer is the leader.
     pub fn follower_read(&mut self, read: FollowerRead, now: Instant) {
         let facts = self.group.facts();
-        if facts.is_leader() || !facts.supports(Feature::ReplicaRead) || !facts.is_initialized() {
+        if facts.is_leader() || !facts.is_initialized() {
             return self.read(read.read, now);
         }
 

@@ -145,8 +145,10 @@ async fn request_cannot_name_a_record() {
     server.stop().await.unwrap();
 }
 
-/// Makes PD believe in a second store, with this revision of the protocol.
-async fn register_store(server: &TikvServer, revision: u32) {
+const TIKV_VERSION: &str = "8.5.5";
+
+/// Makes PD believe in a second store, with this version.
+async fn register_store(server: &TikvServer, version: &str) {
     let cluster_id = Wire::connect(server).await.ctx().cluster_id;
 
     let mut request = PutStoreRequest::default();
@@ -155,7 +157,7 @@ async fn register_store(server: &TikvServer, revision: u32) {
     let store = request.mut_store();
     store.set_id(1_000_000);
     store.set_address(free_address().to_string());
-    store.set_version(format!("8.5.5+raft.{revision}"));
+    store.set_version(version.to_owned());
 
     let response = pd_client(server).put_store(&request).unwrap();
     assert!(!response.get_header().has_error(), "{response:?}");
@@ -166,7 +168,7 @@ async fn no_record_is_written_beside_a_store_that_would_show_it() {
     let (mut server, api) = start("").await;
     let put_with_ttl = async || api.send("PUT /v1/kv/key?ttl=3600", &[], b"").await;
 
-    register_store(&server, 4).await;
+    register_store(&server, TIKV_VERSION).await;
     assert_fails(&put_with_ttl().await, 503, "unavailable");
 
     let headers = [("Idempotency-Key", "once")];
@@ -176,10 +178,10 @@ async fn no_record_is_written_beside_a_store_that_would_show_it() {
     assert_fails(&api.get("/v1/kv/key").await, 404, "key_not_found");
     api.put("plain", "").await;
 
-    register_store(&server, 5).await;
+    register_store(&server, "8.5.5+raft.5").await;
     success(&put_with_ttl().await);
 
-    register_store(&server, 4).await;
+    register_store(&server, TIKV_VERSION).await;
     let mut wait = Wait::up_to(DOWNGRADE_TIMEOUT);
 
     while put_with_ttl().await.status != 503 {
