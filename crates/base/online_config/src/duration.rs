@@ -1,14 +1,18 @@
 //! Human-readable durations such as `1m30s`. Units go from large to small, each at most once. A
 //! bare number is rejected, because its unit is unknown.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::number::{Decimal, split_number};
 
 /// A duration that is parsed and printed with units.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct ReadableDuration(pub Duration);
 
 /// Units in nanoseconds, largest first.

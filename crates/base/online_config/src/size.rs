@@ -1,14 +1,17 @@
 //! Human-readable sizes such as `4GiB`. All units are powers of 1024, including `KB` and `MB`, as
 //! in TiKV. A size is never rounded silently: one that cannot be represented is rejected.
 
-use std::{fmt, str::FromStr};
+use std::fmt;
+use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::number::{Decimal, split_number};
 
 /// A number of bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct ReadableSize(pub u64);
 
 /// Names of the units, largest first; the first of each is the one that is written.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use online_config::ReadableSize;
-use server::config::{Config, EmbeddedPdConfig, NodeConfig};
+use server::config::{Config, EmbeddedPdConfig};
 
 /// A TiKV-compatible key-value server. Without flags it runs as a single node with an embedded
 /// placement driver (PD).
@@ -167,13 +167,9 @@ fn set<T>(place: &mut T, value: Option<T>) {
 
 impl Flags {
     /// Overrides `config` with the flags that were given.
-    pub(crate) fn apply(mut self, config: &mut NodeConfig) {
-        set(&mut config.extra.api.addr, self.api_addr.take());
-        config.extra.server.wait_for_init |= self.wait_for_init;
-        self.apply_to_base(&mut config.base);
-    }
-
-    fn apply_to_base(self, config: &mut Config) {
+    pub(crate) fn apply(self, config: &mut Config) {
+        set(&mut config.api.addr, self.api_addr);
+        config.server.wait_for_init |= self.wait_for_init;
         set(&mut config.log.level, self.log_level);
         set(&mut config.log.file.filename, self.log_file);
         set(&mut config.server.addr, self.addr);
@@ -247,7 +243,7 @@ mod tests {
     fn config(args: &[&str]) -> Config {
         let mut config = Config::default();
         let flags = Flags::parse_from([&["tikv-server"], args].concat());
-        flags.apply_to_base(&mut config);
+        flags.apply(&mut config);
         config
     }
 
@@ -291,7 +287,7 @@ mod tests {
         assert!(Flags::try_parse_from(both).is_err());
         let mut config = Config::default();
         config.pd.endpoints = vec!["a:1".to_owned()];
-        Flags::parse_from(["tikv-server", "--pd-addr", "127.0.0.1:1"]).apply_to_base(&mut config);
+        Flags::parse_from(["tikv-server", "--pd-addr", "127.0.0.1:1"]).apply(&mut config);
         assert_eq!(config.pd.endpoints, Vec::<String>::new());
         assert_eq!(config.pd.embedded.addr, "127.0.0.1:1");
     }

@@ -15,9 +15,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 use program::register_without_loss;
-use server::config::{Loaded, NodeConfig};
+use server::config::{self, Config, Loaded};
 use server::signal::StopSignals;
-use server::{Error, NodeBuilder, signal};
+use server::{NodeBuilder, signal};
 
 use crate::flags::{Flags, InfoFormat};
 
@@ -84,7 +84,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     if flags.print_sample_config {
         print_line(
             &mut std::io::stdout(),
-            NodeConfig::default().to_toml().trim_end(),
+            Config::default().to_toml().trim_end(),
         );
         return Ok(SUCCESS);
     }
@@ -94,7 +94,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     } = match &flags.config {
         Some(path) => read(path)?,
         None => Loaded {
-            config: NodeConfig::default(),
+            config: Config::default(),
             warnings: Vec::new(),
         },
     };
@@ -107,7 +107,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     flags.apply(&mut config);
     let problems = config.validate();
     if !problems.is_empty() {
-        return Err(Error::Config(problems).into());
+        return Err(config::Error::Invalid(problems).into());
     }
     if check_only {
         for warning in &warnings {
@@ -140,10 +140,10 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     Ok(SUCCESS)
 }
 
-fn read(path: &Path) -> anyhow::Result<Loaded<NodeConfig>> {
-    NodeConfig::from_file(path).map_err(|error| match error {
+fn read(path: &Path) -> anyhow::Result<Loaded> {
+    Config::from_file(path).map_err(|error| match error {
         // This error already names the file.
-        Error::ReadConfig { .. } => error.into(),
+        config::Error::Read { .. } => error.into(),
         _ => anyhow::Error::new(error).context(format!("configuration file {}", path.display())),
     })
 }
@@ -175,7 +175,7 @@ fn watch_signals(
 }
 
 fn serve(
-    config: NodeConfig,
+    config: Config,
     config_file: Option<PathBuf>,
     log: Arc<logger::Guard>,
 ) -> anyhow::Result<()> {
@@ -192,7 +192,7 @@ fn serve(
     );
     let (starting, started) = mpsc::channel();
     let signals = watch_signals(started).context("cannot handle signals")?;
-    let mut builder = NodeBuilder::from(config)
+    let mut builder = NodeBuilder::new(config)
         .log(log)
         .heap_profiler(Arc::new(heap::Heap));
     if let Some(path) = config_file {

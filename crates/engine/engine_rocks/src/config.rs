@@ -5,10 +5,11 @@
 
 use engine_traits::Cf;
 use online_config::ReadableSize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Settings of a [`RocksEngine`](crate::RocksEngine).
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
     /// Number of threads for flushes and compactions together, at least 2. 0 means 3, except that a
@@ -40,7 +41,7 @@ pub struct Config {
 }
 
 /// Settings of one column family.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CfConfig {
     /// Size at which a memtable is flushed. A store then flushes all column families together. 0

@@ -25,12 +25,12 @@ use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
 use kvproto::{metapb, raft_serverpb};
-use node_config::{Error, Result};
 use pd_client::PdClient;
 use protobuf::Message;
 use txn_types::KeyRange;
 
 use crate::raft_log::visit_unapplied_puts;
+use crate::{Error, Result};
 
 /// Initial term and index of a new region's Raft log; earlier state comes from bootstrap.
 const INIT_LOG_TERM: u64 = 5;

@@ -17,12 +17,12 @@ use std::time::Duration;
 use cluster_control::store_warnings::EncryptionStatus;
 use data_files::DataFiles;
 use encryption::{Encryption, Layout, MasterKeyChange};
-use node_config::{ConfigController, Error, NodeConfig, Problem, Result, encryption_problems};
+use node_config::{Config, ConfigController, Problem, encryption_problems};
 use parking_lot::Mutex;
 use runtime::{Clock, Elapsed, Shutdown, Timer};
 
 use crate::directory::DataDir;
-use crate::format_mark;
+use crate::{Error, Result, format_mark};
 
 /// The subdirectories with keys or values.
 const SUBDIRECTORIES: [&str; 7] = ["db", "import", "moving", "pd", "pd-member", "raft", "snap"];
@@ -41,10 +41,10 @@ pub struct DataEncryption {
 
 impl DataEncryption {
     /// Returns whether this start turns encryption on in a directory that has plain data.
-    pub fn is_turned_on(data_dir: &DataDir, config: &NodeConfig) -> bool {
+    pub fn is_turned_on(data_dir: &DataDir, config: &Config) -> bool {
         let path = data_dir.path();
 
-        config.encryption().is_enabled()
+        config.security.encryption.is_enabled()
             && data_dir.kv().exists()
             && !Layout::below(path, &SUBDIRECTORIES).key_file.exists()
             && format_mark::allows_encryption(path) == Ok(false)
@@ -53,17 +53,17 @@ impl DataEncryption {
     /// Returns `None` if no file is encrypted and none will be.
     pub fn open(
         data_dir: &DataDir,
-        config: &NodeConfig,
+        config: &Config,
         clock: Clock,
     ) -> Result<Option<Arc<DataEncryption>>> {
         let path = data_dir.path();
-        let rejected = |reason: String| Error::DataDir {
+        let rejected = |reason: String| Error::Unusable {
             path: path.to_owned(),
             reason,
         };
         let failed = |error: encryption::Error| rejected(error.to_string());
 
-        let settings = config.encryption();
+        let settings = &config.security.encryption;
         let layout = Layout::below(path, &SUBDIRECTORIES);
         let was_used =
             layout.key_file.exists() || format_mark::allows_encryption(path).map_err(rejected)?;
@@ -106,7 +106,7 @@ impl DataEncryption {
     /// Brings the small files under the current key. No engine may be open.
     pub fn rewrite_outdated(&self, data_dir: &DataDir) -> Result<()> {
         let rewritten = self.keys.rewrite_outdated(Some(&data_dir.kv()));
-        let rewritten_files = rewritten.map_err(|error| Error::DataDir {
+        let rewritten_files = rewritten.map_err(|error| Error::Unusable {
             path: data_dir.path().to_owned(),
             reason: error.to_string(),
         })?;
@@ -154,7 +154,7 @@ impl DataEncryption {
         let config = controller
             .read_file()?
             .unwrap_or_else(|| controller.config());
-        let settings = config.encryption().clone();
+        let settings = config.security.encryption;
         let mut problems = encryption_problems(&settings);
 
         // The WAL and the Raft log would go on appending to their files as they are.
@@ -166,10 +166,10 @@ impl DataEncryption {
             ));
         }
         if !problems.is_empty() {
-            return Err(Error::Config(problems));
+            return Err(node_config::Error::Invalid(problems).into());
         }
 
-        let failed = |error: encryption::Error| Error::Rejected(error.to_string());
+        let failed = |error: encryption::Error| Error::KeyRotation(error.to_string());
         let change = self.keys.reconfigure(&settings).map_err(failed)?;
         controller.record_encryption(settings);
 

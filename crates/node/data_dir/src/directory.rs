@@ -11,10 +11,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use data_files::{DirAccess, create_dir_durably};
-use node_config::{Config, Error, Result};
+use node_config::Config;
 use pd_group::check_metadata_exists;
 
-use crate::format_mark;
+use crate::{Error, Result, format_mark};
 
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
@@ -26,7 +26,7 @@ const PD_MEMBER: &str = "pd-member";
 /// Fails if a node on RocksDB would create a database or a log in the place of a lost one.
 pub fn check_nothing_is_missing(config: &Config) -> Result<()> {
     let path = &config.storage.data_dir;
-    let rejected = |reason| Error::DataDir {
+    let rejected = |reason| Error::Unusable {
         path: path.clone(),
         reason,
     };
@@ -50,7 +50,7 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the directory if it does not exist, and locks it.
     pub fn open(path: &Path) -> Result<DataDir> {
-        let rejected = |reason: String| Error::DataDir {
+        let rejected = |reason: String| Error::Unusable {
             path: path.to_owned(),
             reason,
         };

@@ -22,14 +22,13 @@ use std::time::Duration;
 
 use cluster_control::STORE_GENERATION_PREFIX;
 use engine_traits::KvEngine;
-use node_config::{Error, Result};
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Timer;
 use serde::{Deserialize, Serialize};
 
 use crate::format_mark::replace_file;
-use crate::history;
+use crate::{Error, Result, history};
 
 const FILE_NAME: &str = "generation.json";
 
@@ -80,7 +79,7 @@ impl Generations {
 
     /// Reads the file. A directory without one, as of an earlier version, has generation 0.
     pub fn load(&self) -> Result<()> {
-        let unreadable = |error: io::Error| Error::DataDir {
+        let unreadable = |error: io::Error| Error::Unusable {
             path: self.dir.clone(),
             reason: format!(
                 "cannot read {FILE_NAME}: {error}; if you remove the file, PD replaces all replicas of this store"
@@ -223,7 +222,7 @@ impl Generations {
 
         if contents != *saved {
             let text = serde_json::json!(contents).to_string();
-            replace_file(&self.dir, FILE_NAME, &text).map_err(|error| Error::DataDir {
+            replace_file(&self.dir, FILE_NAME, &text).map_err(|error| Error::Unusable {
                 path: self.dir.clone(),
                 reason: format!("cannot write {FILE_NAME}: {error}"),
             })?;

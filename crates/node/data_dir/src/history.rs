@@ -64,7 +64,7 @@ pub async fn check_pd(
     file: &Arc<ClusterFile>,
     pd: &RpcClient,
     runtime: &Runtime,
-) -> node_config::Result<()> {
+) -> crate::Result<()> {
     let floor_ms = file.floors().tso_ms;
     if floor_ms == 0 {
         return Ok(());

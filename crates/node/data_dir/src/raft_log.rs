@@ -4,10 +4,9 @@ use std::path::Path;
 
 use data_files::DataFiles;
 use engine_traits::KvEngine;
-use node_config::{Error, Result};
 use raft_log_engine::DiskLog;
 
-use crate::format_mark;
+use crate::{Error, Result, format_mark};
 
 /// Converts an error of the Raft log.
 pub fn raft_log_error(error: raft_log_engine::Error) -> Error {

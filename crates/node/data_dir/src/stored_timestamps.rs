@@ -10,11 +10,11 @@ use api_version::ApiVersion;
 use data_files::DataFiles;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot as _};
 use futures::lock::Mutex;
-use node_config::{Error, Result};
 use txn_types::{Key, Lock, TimeStamp, WriteRef};
 
 use crate::bootstrap::{peer_stores, read_ident};
 use crate::raft_log::visit_unapplied_puts;
+use crate::{Error, Result};
 
 /// The first byte of a raw key under API V2.
 const RAW_MODE: u8 = b'r';

@@ -3,13 +3,14 @@
 use api_version::ApiVersion;
 use http_api::is_host_pattern;
 use online_config::{ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::sections::{Empty, address, within};
 use super::{Problem, StorageConfig};
 
 /// `[api]`: the HTTP API for keys, transactions and watches.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct ApiConfig {
@@ -99,14 +100,14 @@ impl ApiConfig {
 mod tests {
     use test_case::test_case;
 
-    use crate::NodeConfig;
+    use crate::Config;
 
     #[test_case("api.addr = '127.0.0.1:0'\napi.allowed-hosts = ['kv', '*.example.com']" => 0; "valid")]
     #[test_case("api.addr = '20280'" => 1; "only a port")]
     #[test_case("api.allowed-hosts = ['kv:80', 'http://kv']" => 2; "port and scheme")]
     #[test_case("api.addr = '127.0.0.1:0'\nstorage.enable-ttl = true" => 1; "no transactions")]
     fn problems(file: &str) -> usize {
-        let config = NodeConfig::from_toml(file).unwrap().config;
+        let config = Config::from_toml(file).unwrap().config;
         config.validate().len()
     }
 }

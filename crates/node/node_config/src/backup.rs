@@ -1,13 +1,14 @@
 //! The settings of backups and restores.
 
 use online_config::ReadableSize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
 use super::sections::within;
 
 /// `[backup]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct BackupConfig {
     /// Number of backup requests that the store runs at once, each on one thread. Raise it for
@@ -53,7 +54,7 @@ impl BackupConfig {
 }
 
 /// `[import]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ImportConfig {
     /// Number of backup files that the store downloads and rewrites at once, each on one thread. BR

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use online_config::{ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
@@ -15,7 +16,7 @@ const DEFAULT_QUOTA_MIN: ReadableSize = ReadableSize::mb(128);
 const DEFAULT_QUOTA_MAX: ReadableSize = ReadableSize::mb(512);
 
 /// `[cdc]`: the change feed, which TiCDC and watches read.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct CdcConfig {
@@ -71,7 +72,7 @@ impl CdcConfig {
 }
 
 /// `[log-backup]`: the continuous backup for restores to a point in time.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct LogBackupConfig {

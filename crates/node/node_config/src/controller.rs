@@ -22,7 +22,7 @@ use serde_json::Value as Json;
 use crate::file::write_keys;
 use crate::load::nearest_key;
 use crate::tikv::own_name;
-use crate::{Error, NodeConfig, Problem, Result};
+use crate::{Config, Error, Problem, Result};
 
 /// Whether a change survives a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum Persist {
 }
 
 /// Applies a new configuration to a component.
-type Handler = Box<dyn Fn(&NodeConfig) + Send + Sync>;
+type Handler = Box<dyn Fn(&Config) + Send + Sync>;
 
 struct Subscriber {
     keys: Vec<&'static str>,
@@ -42,7 +42,7 @@ struct Subscriber {
 }
 
 struct State {
-    config: NodeConfig,
+    config: Config,
     parts: Vec<Subscriber>,
 }
 
@@ -61,7 +61,7 @@ pub struct ConfigController {
 
 impl ConfigController {
     /// Creates a controller for the initial `config`, which was read from `file` if that is set.
-    pub fn new(config: NodeConfig, file: Option<PathBuf>) -> Self {
+    pub fn new(config: Config, file: Option<PathBuf>) -> Self {
         ConfigController {
             state: Mutex::new(State {
                 config,
@@ -72,7 +72,7 @@ impl ConfigController {
     }
 
     /// Returns the current configuration.
-    pub fn config(&self) -> NodeConfig {
+    pub fn config(&self) -> Config {
         self.state.lock().config.clone()
     }
 
@@ -81,10 +81,10 @@ impl ConfigController {
     pub fn subscribe(
         &self,
         keys: &[&'static str],
-        handler: impl Fn(&NodeConfig) + Send + Sync + 'static,
+        handler: impl Fn(&Config) + Send + Sync + 'static,
     ) {
         debug_assert!(
-            keys.iter().all(|key| NodeConfig::ONLINE_KEYS.contains(key)),
+            keys.iter().all(|key| Config::ONLINE_KEYS.contains(key)),
             "{keys:?}"
         );
         self.state.lock().parts.push(Subscriber {
@@ -97,9 +97,9 @@ impl ConfigController {
     pub fn subscribe_prefix(
         &self,
         prefix: &str,
-        handler: impl Fn(&NodeConfig) + Send + Sync + 'static,
+        handler: impl Fn(&Config) + Send + Sync + 'static,
     ) {
-        let online_keys = NodeConfig::ONLINE_KEYS.iter().copied();
+        let online_keys = Config::ONLINE_KEYS.iter().copied();
         let keys = Vec::from_iter(online_keys.filter(|key| key.starts_with(prefix)));
         assert!(!keys.is_empty(), "no key below {prefix} can change");
 
@@ -114,12 +114,12 @@ impl ConfigController {
     }
 
     /// Returns what the configuration file says now, or `None` if there is none.
-    pub fn read_file(&self) -> Result<Option<NodeConfig>> {
+    pub fn read_file(&self) -> Result<Option<Config>> {
         let Some(file) = &self.file else {
             return Ok(None);
         };
 
-        let loaded = NodeConfig::from_file(file)?;
+        let loaded = Config::from_file(file)?;
         for warning in loaded.warnings {
             tracing::warn!("{warning}");
         }
@@ -128,7 +128,7 @@ impl ConfigController {
 
     /// Records settings that their owner has applied, because that can fail.
     pub fn record_encryption(&self, settings: encryption::Config) {
-        self.state.lock().config.extra.security.encryption = settings;
+        self.state.lock().config.security.encryption = settings;
     }
 
     /// Rereads the configuration file and applies the changed keys that can change online. Applies
@@ -136,7 +136,7 @@ impl ConfigController {
     pub fn reload(&self) -> Result<()> {
         let Some(in_file) = self.read_file()? else {
             let allowed = "the server was started without a configuration file";
-            return Err(Error::Config(vec![Problem::new(
+            return Err(Error::Invalid(vec![Problem::new(
                 "(file)", "(none)", allowed,
             )]));
         };
@@ -159,7 +159,7 @@ impl ConfigController {
         let mut state = self.state.lock();
         let (candidate, values) = attempt(&state, change)?;
         if let (Persist::ToFile, Some(file)) = (persist, &self.file) {
-            write_keys(file, &values).map_err(|error| Error::WriteConfig {
+            write_keys(file, &values).map_err(|error| Error::Write {
                 path: file.clone(),
                 error,
             })?;
@@ -181,7 +181,7 @@ impl ConfigController {
 fn attempt(
     state: &State,
     change: &serde_json::Map<String, Json>,
-) -> Result<(NodeConfig, ConfigChange)> {
+) -> Result<(Config, ConfigChange)> {
     let mut candidate = state.config.clone();
     let known = candidate.to_value().unwrap_or_default();
     let mut problems = Vec::new();
@@ -211,7 +211,7 @@ fn attempt(
     if problems.is_empty() {
         Ok((candidate, values))
     } else {
-        Err(Error::Config(problems))
+        Err(Error::Invalid(problems))
     }
 }
 

@@ -1,50 +1,38 @@
 //! The machine-readable configuration listing, in the format of TiKV's `--config-info`.
 
-use serde::Serialize;
 use serde_json::{Map, Value, json};
 use toml::Table;
 
-use super::{Config, NodeConfig, load};
+use super::{Config, load};
 
 impl Config {
     /// Returns every key with its default and, where it differs, its value in this configuration.
     pub fn info(&self) -> Value {
-        info(self)
-    }
-}
+        let flat = |config: &Config| {
+            let table = Table::try_from(config).unwrap_or_default();
+            load::leaves(&table)
+        };
 
-impl NodeConfig {
-    /// Returns every key with its default and, where it differs, its value in this configuration.
-    pub fn info(&self) -> Value {
-        info(self)
-    }
-}
+        let parameters: Vec<Value> = flat(&Config::default())
+            .into_iter()
+            .zip(flat(self))
+            .map(|((name, default), (_, value))| {
+                let mut parameter = Map::new();
+                parameter.insert("Name".to_owned(), name.into());
+                if value != default {
+                    parameter.insert("ValueInFile".to_owned(), json!(value));
+                }
+                parameter.insert("DefaultValue".to_owned(), json!(default));
+                parameter.into()
+            })
+            .collect();
 
-fn info<C: Serialize + Default>(config: &C) -> Value {
-    let flat = |config: &C| {
-        let table = Table::try_from(config).unwrap_or_default();
-        load::leaves(&table)
-    };
-
-    let parameters: Vec<Value> = flat(&C::default())
-        .into_iter()
-        .zip(flat(config))
-        .map(|((name, default), (_, value))| {
-            let mut parameter = Map::new();
-            parameter.insert("Name".to_owned(), name.into());
-            if value != default {
-                parameter.insert("ValueInFile".to_owned(), json!(value));
-            }
-            parameter.insert("DefaultValue".to_owned(), json!(default));
-            parameter.into()
+        json!({
+            "Component": "TiKV Server",
+            "Version": env!("CARGO_PKG_VERSION"),
+            "Parameters": parameters,
         })
-        .collect();
-
-    json!({
-        "Component": "TiKV Server",
-        "Version": env!("CARGO_PKG_VERSION"),
-        "Parameters": parameters,
-    })
+    }
 }
 
 #[cfg(test)]

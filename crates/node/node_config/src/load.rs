@@ -8,21 +8,14 @@
 
 use std::path::Path;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use super::{Problem, tikv};
+use super::{Config, Problem, tikv};
 use crate::Error;
 
 /// Keys that request an unsupported feature and are unsafe to ignore: the key, the one value that
-/// is accepted, and the error message. They apply only to a configuration that lacks the key.
+/// is accepted, and the error message.
 const REJECTED: &[(&str, Option<&str>, &str)] = &[
-    (
-        "security.encryption.data-encryption-method",
-        Some("plaintext"),
-        "only \"plaintext\": this program reads a Config, and encryption needs a NodeConfig",
-    ),
     ("storage.engine", Some("raft-kv"), "only \"raft-kv\""),
     (
         "rocksdb.block-cache-size",
@@ -32,7 +25,7 @@ const REJECTED: &[(&str, Option<&str>, &str)] = &[
 ];
 
 /// Tables that are one value: their keys are user-defined, or depend on their `type`.
-pub(crate) const FREE_TABLES: &[&str] = &[
+const FREE_TABLES: &[&str] = &[
     "server.labels",
     "replication",
     "schedule",
@@ -45,29 +38,26 @@ const OTHER_GUARDS: &[&str] = &["backup.allowed-storage"];
 
 /// A configuration loaded from a file, with the warnings about that file.
 #[derive(Debug)]
-pub struct Loaded<C> {
+pub struct Loaded {
     /// The defaults, overridden by the file's values.
-    pub config: C,
+    pub config: Config,
     /// One line for each unknown key and for each value that was adjusted or ignored.
     pub warnings: Vec<String>,
 }
 
 /// Returns the text of a configuration file.
 pub(crate) fn read(path: &Path) -> crate::Result<String> {
-    online_config::read_text(path).map_err(|error| Error::ReadConfig {
+    online_config::read_text(path).map_err(|error| Error::Read {
         path: path.to_owned(),
         error,
     })
 }
 
-/// Parses `text` on top of the defaults of `C`.
-pub(crate) fn load<C>(text: &str) -> Result<Loaded<C>, Vec<Problem>>
-where
-    C: Serialize + DeserializeOwned + Default,
-{
+/// Parses `text` on top of the defaults.
+pub(crate) fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
     let file = online_config::parse_toml(text)
         .map_err(|error| vec![Problem::new("(file)", "(text)", format!("TOML: {error}"))])?;
-    let defaults = Table::try_from(C::default())
+    let defaults = Table::try_from(Config::default())
         .map_err(|error| vec![Problem::new("(defaults)", "(built in)", error.to_string())])?;
     let known = leaves(&defaults);
 
@@ -86,7 +76,7 @@ where
         if is_known(&key, &value, &known) {
             let mut candidate = defaults.clone();
             put(&mut candidate, &key, value.clone());
-            match candidate.try_into::<C>() {
+            match candidate.try_into::<Config>() {
                 Ok(_) => put(&mut accepted, &key, value),
                 Err(error) => problems.push(Problem::new(&key, &shown(&value), cause(&error))),
             }

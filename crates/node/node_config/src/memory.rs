@@ -102,7 +102,7 @@ impl MemoryPlan {
             limit,
             block_cache: set_or(config.storage.block_cache.capacity, part(BLOCK_CACHE)),
             write_buffers: set_or(
-                config.rocksdb.write_buffer_limit,
+                config.rocksdb.engine.write_buffer_limit,
                 part(MEMTABLES).min(MEMTABLES_MAX),
             ),
             grpc: set_or(config.server.grpc_memory_pool_quota, UNLIMITED),
@@ -245,7 +245,7 @@ mod tests {
         config.storage.storage.memory_quota = ReadableSize::mb(70);
         config.storage.storage.scheduler_pending_write_threshold = ReadableSize::mb(5);
         config.server.grpc_memory_pool_quota = ReadableSize::mb(9);
-        config.rocksdb.write_buffer_limit = ReadableSize::mb(11);
+        config.rocksdb.engine.write_buffer_limit = ReadableSize::mb(11);
         config.pessimistic_txn.in_memory_instance_size_limit = ReadableSize::mb(3);
         config.pessimistic_txn.wait_memory_limit = ReadableSize::mb(2);
         let plan = config.memory_plan();

@@ -3,13 +3,14 @@
 //! This module only declares and validates the keys; the `pd` crate defines the limits.
 
 use online_config::{ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::sections::{Empty, address, check_advertised, duration_within};
 use super::{Config, Problem};
 
 /// `[pd]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct PdConfig {
     /// Addresses (`host:port`) of the external placement driver (PD); one reachable member is
@@ -28,7 +29,7 @@ pub struct PdConfig {
 }
 
 /// `[pd.embedded]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct EmbeddedPdConfig {
     /// Name of the embedded PD member. If empty, it is taken from `pd.initial-cluster` or made from
@@ -92,7 +93,7 @@ impl Default for EmbeddedPdConfig {
 }
 
 /// `[pd.embedded.etcd]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct EmbeddedEtcdConfig {
     /// Maximum total size of the live keys and values in the etcd store, all of which are held in

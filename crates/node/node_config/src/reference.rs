@@ -1,91 +1,18 @@
 //! Generates `docs/reference/config.md` and a commented sample configuration from the doc comments
 //! of the configuration fields.
 //!
-//! The comments are read from the source files, so each key has one description, and a key without
-//! one fails a test.
+//! The comments come from the JSON schema that `schemars` derives, so each key has one description,
+//! and a key without one fails a test.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use online_config::OnlineConfig as _;
+use schemars::Schema;
+use schemars::generate::SchemaSettings;
 use toml::{Table, Value};
 
-use super::{Config, NodeConfig, load, memory};
-
-/// The source files that declare configuration structs, each with the prefix that its `Config`
-/// struct has in `SECTIONS`.
-const SOURCES: &[(&str, &str)] = &[
-    ("", include_str!("base.rs")),
-    ("", include_str!("sections.rs")),
-    ("", include_str!("extra.rs")),
-    ("", include_str!("api.rs")),
-    ("", include_str!("placement.rs")),
-    ("", include_str!("regions.rs")),
-    ("", include_str!("load_split.rs")),
-    ("", include_str!("resolved_ts.rs")),
-    ("", include_str!("change_feed.rs")),
-    ("", include_str!("backup.rs")),
-    ("", include_str!("sizing.rs")),
-    (
-        "storage::",
-        include_str!("../../../txn/storage/src/config.rs"),
-    ),
-    (
-        "lock_manager::",
-        include_str!("../../../txn/lock_manager/src/config.rs"),
-    ),
-    ("gc::", include_str!("../../../txn/gc/src/config.rs")),
-    (
-        "engine_rocks::",
-        include_str!("../../../engine/engine_rocks/src/config.rs"),
-    ),
-    (
-        "encryption::",
-        include_str!("../../../security/encryption/src/config.rs"),
-    ),
-    (
-        "security::",
-        include_str!("../../../security/security/src/config.rs"),
-    ),
-];
-
-/// The structs that describe each section, from the most specific to the least.
-const SECTIONS: &[(&str, &[&str])] = &[
-    ("", &["Config", "ExtraConfig"]),
-    ("log", &["LogConfig"]),
-    ("log.file", &["LogFileConfig"]),
-    ("server", &["ServerConfig", "ExtraServerConfig"]),
-    ("api", &["ApiConfig"]),
-    ("storage", &["StorageConfig", "storage::Config"]),
-    ("storage.block-cache", &["BlockCacheConfig"]),
-    ("storage.flow-control", &["FlowControlConfig"]),
-    ("storage.max-ts", &["MaxTsConfig"]),
-    ("pessimistic-txn", &["lock_manager::Config"]),
-    ("gc", &["gc::Config", "ExtraGcConfig"]),
-    ("readpool.unified", &["UnifiedReadPoolConfig"]),
-    ("raftstore", &["RaftstoreConfig", "ExtraRaftstoreConfig"]),
-    ("raft-engine", &["RaftEngineConfig"]),
-    ("coprocessor", &["CoprocessorConfig"]),
-    ("split", &["LoadSplitConfig", "ExtraSplitConfig"]),
-    ("resolved-ts", &["ResolvedTsConfig"]),
-    ("cdc", &["CdcConfig"]),
-    ("log-backup", &["LogBackupConfig"]),
-    ("backup", &["BackupConfig"]),
-    ("import", &["ImportConfig"]),
-    ("pd", &["PdConfig"]),
-    ("pd.embedded", &["EmbeddedPdConfig"]),
-    ("pd.embedded.etcd", &["EmbeddedEtcdConfig"]),
-    ("rocksdb", &["engine_rocks::Config", "ExtraRocksdbConfig"]),
-    ("rocksdb.defaultcf", &["CfConfig"]),
-    ("rocksdb.writecf", &["CfConfig"]),
-    ("rocksdb.lockcf", &["CfConfig"]),
-    ("rocksdb.raftcf", &["CfConfig"]),
-    (
-        "security",
-        &["SecurityConfig", "security::Config", "ExtraSecurityConfig"],
-    ),
-    ("security.encryption", &["encryption::Config"]),
-];
+use super::{Config, load, memory};
 
 /// The sections that have the same keys, and so share one chapter of the reference.
 const COLUMN_FAMILIES: &[&str] = &[
@@ -100,8 +27,8 @@ type Sections = BTreeMap<String, Vec<(String, Value)>>;
 
 /// Returns the text of `docs/reference/config.md`.
 pub fn text() -> String {
-    let docs = field_docs();
-    let sections = sections(&NodeConfig::default());
+    let schema = schema();
+    let sections = sections(&Config::default());
     let mut text = String::from(
         "# Configuration\n\n\
          Generated from the doc comments of the configuration by `cargo xtask codegen`; do not \
@@ -127,7 +54,7 @@ pub fn text() -> String {
         let _ = write!(text, "\n## {}\n", heading(&names));
 
         for (name, value) in keys {
-            let doc = documentation(&docs, section, name).unwrap_or("(undocumented)");
+            let doc = description(&schema, section, name).unwrap_or("(undocumented)");
             let exceptions = other_defaults(&sections, &names, name, value);
             let online = if names.iter().all(|section| changes_online(section, name)) {
                 " · changes online"
@@ -178,27 +105,27 @@ fn changes_online(section: &str, name: &str) -> bool {
         section => format!("{section}.{name}"),
     };
 
-    NodeConfig::ONLINE_KEYS.contains(&key.as_str())
+    Config::ONLINE_KEYS.contains(&key.as_str())
 }
 
 /// Returns a sample configuration file with every key below its description. Keys whose value in
 /// `config` differs from the default are set. The others are commented out, so that they follow the
 /// defaults of later versions.
 pub fn sample(config: &Config) -> String {
-    let docs = field_docs();
-    let defaults = sections(&NodeConfig::default());
+    let schema = schema();
+    let defaults = sections(&Config::default());
     let mut text = String::from(
         "# Configuration of tikv-server. A commented-out key shows its default; uncomment it to change it.\n\
          # Validate a file with `tikv-server --config-check --config FILE`.\n",
     );
-    for (section, keys) in sections(&config.clone().into()) {
+    for (section, keys) in sections(config) {
         if !section.is_empty() {
             // Writing to a String cannot fail.
             let _ = write!(text, "\n\n[{section}]\n");
         }
         for (name, value) in keys {
             text.push('\n');
-            let doc = documentation(&docs, &section, &name).unwrap_or_default();
+            let doc = description(&schema, &section, &name).unwrap_or_default();
             for line in without_links(doc).lines() {
                 let _ = writeln!(text, "# {line}");
             }
@@ -251,7 +178,7 @@ fn without_links(doc: &str) -> String {
 }
 
 /// Returns the keys and values of each section, the top level first.
-fn sections(config: &NodeConfig) -> Sections {
+fn sections(config: &Config) -> Sections {
     let table = Table::try_from(config).unwrap_or_default();
     let mut sections = Sections::new();
     for (key, value) in load::leaves(&table) {
@@ -264,51 +191,21 @@ fn sections(config: &NodeConfig) -> Sections {
     sections
 }
 
-fn documentation<'a>(
-    docs: &'a BTreeMap<(String, String), String>,
-    section: &str,
-    name: &str,
-) -> Option<&'a str> {
-    let (_, structs) = SECTIONS.iter().find(|(known, _)| *known == section)?;
-    structs.iter().find_map(|item| {
-        docs.get(&((*item).to_owned(), name.to_owned()))
-            .map(String::as_str)
-    })
+/// Returns the JSON schema of the configuration, with each section nested in its parent.
+fn schema() -> Schema {
+    let settings = SchemaSettings::default().with(|settings| settings.inline_subschemas = true);
+
+    settings.into_generator().into_root_schema_for::<Config>()
 }
 
-/// Returns the doc comments by struct and key. Several crates have a struct named `Config`, so
-/// those are identified by their path.
-fn field_docs() -> BTreeMap<(String, String), String> {
-    let mut found = BTreeMap::new();
-    for (prefix, source) in SOURCES {
-        let mut item = String::new();
-        let mut doc = String::new();
-        for line in source.lines() {
-            let line = line.trim();
-            if let Some(comment) = line.strip_prefix("///") {
-                doc.push_str(comment.trim());
-                doc.push('\n');
-            } else if let Some(rest) = line.strip_prefix("pub struct ") {
-                let name: String = rest.chars().take_while(|c| c.is_alphanumeric()).collect();
-                item = if name == "Config" {
-                    format!("{prefix}{name}")
-                } else {
-                    name
-                };
-                doc.clear();
-            } else if let Some((name, _)) = line
-                .strip_prefix("pub ")
-                .and_then(|field| field.split_once(": "))
-            {
-                let key = name.replace('_', "-");
-                let text = std::mem::take(&mut doc);
-                found.insert((item.clone(), key), text.trim_end().to_owned());
-            } else if !line.starts_with("#[") {
-                doc.clear();
-            }
-        }
+/// Returns the doc comment of the key `name` in `section`.
+fn description<'a>(schema: &'a Schema, section: &str, name: &str) -> Option<&'a str> {
+    let mut field = schema.as_value();
+
+    for part in section.split_terminator('.').chain([name]) {
+        field = &field["properties"][part];
     }
-    found
+    field["description"].as_str()
 }
 
 #[cfg(test)]
@@ -331,18 +228,15 @@ mod tests {
             })
             .collect();
         let shown = shown.replace("\"/data\"", "\"./tikv-data\"");
-        let loaded = NodeConfig::from_toml(&shown).unwrap();
+        let loaded = Config::from_toml(&shown).unwrap();
         assert_eq!(
             (loaded.config, loaded.warnings),
-            (NodeConfig::default(), Vec::new())
+            (Config::default(), Vec::new())
         );
         let keys = shown
             .lines()
             .filter(|line| line.contains(" = ") && !line.starts_with('#'));
-        let all: usize = sections(&NodeConfig::default())
-            .values()
-            .map(Vec::len)
-            .sum();
+        let all: usize = sections(&Config::default()).values().map(Vec::len).sum();
         assert_eq!(keys.count(), all);
     }
 
@@ -383,7 +277,7 @@ mod tests {
         assert!(!text.contains("(undocumented)"), "{text}");
         assert!(text.contains("**`scheduler-concurrency`**"), "{text}");
 
-        let extra_key = "**`status-max-body-size`** = `\"64KiB\"` · changes online\nMaximum size";
-        assert!(text.contains(extra_key), "{text}");
+        let online_key = "**`status-max-body-size`** = `\"64KiB\"` · changes online\nMaximum size";
+        assert!(text.contains(online_key), "{text}");
     }
 }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use online_config::{ReadableDuration, ReadableSize};
 use raftkv::SplitConfig;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::sections::{RaftstoreConfig, within};
 use super::{Config, Problem};
 
 /// `[coprocessor]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct CoprocessorConfig {
     /// A region is split when it reaches this size and is also larger than `region-split-size`.

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use online_config::ReadableDuration;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
 use super::sections::duration_within;
 
 /// `[resolved-ts]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ResolvedTsConfig {
     /// Whether the leaders on this store advance the safe timestamps of their replicas. If not,

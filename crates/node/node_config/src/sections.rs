@@ -1,11 +1,12 @@
 //! The sections of the configuration file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use api_version::ApiVersion;
 use online_config::{ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
@@ -91,20 +92,22 @@ pub(crate) enum Empty {
 }
 
 /// `[log]`
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct LogConfig {
     /// Minimum log level: `trace`, `debug`, `info`, `warn` or `error`. `critical` and `fatal` are
     /// aliases of `error`.
+    #[schemars(with = "String")]
     pub level: logger::Level,
     /// Log format: `text` (TiDB's unified log format) or `json`.
+    #[schemars(with = "String")]
     pub format: logger::Format,
     /// The log file and its rotation.
     pub file: LogFileConfig,
 }
 
 /// `[log.file]`
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct LogFileConfig {
     /// Path of the log file. If empty, the log goes to standard error.
@@ -152,8 +155,13 @@ const GRPC_MESSAGE_MAX: ReadableSize = ReadableSize::mb(2048);
 /// Each snapshot in flight uses a thread.
 const SNAPSHOTS_MAX: usize = 1024;
 
+/// Leaves room for the `POST /config` that raises the limit again.
+const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
+/// Each connection of the status server may buffer one body, outside the memory plan.
+const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
+
 /// `[server]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ServerConfig {
     /// Address on which the gRPC server listens.
@@ -216,6 +224,18 @@ pub struct ServerConfig {
     pub background_thread_count: usize,
     /// Labels of this store, such as `zone = "z1"`, which are reported to PD.
     pub labels: BTreeMap<String, String>,
+    /// Maximum size of a request body on the status server, from 1 KiB to 1 MiB. A larger request
+    /// fails with status 413. Raise it if a profiler sends more addresses to `/debug/pprof/symbol`
+    /// than fit.
+    pub status_max_body_size: ReadableSize,
+    /// Whether this store exchanges Raft messages with other stores as plain frames, through their
+    /// status ports. That takes less CPU than gRPC, which remains in use wherever a status port
+    /// cannot be reached, and without store liveness. Turn it off if these messages must stay on
+    /// the gRPC port, for example because a tunnel encrypts only that one.
+    pub enable_links: bool,
+    /// Whether the servers of `pd.initial-cluster` found their cluster only after `tikv-ctl init`.
+    /// Set it on all of them, so that they do not serve an empty cluster if all lose their disks.
+    pub wait_for_init: bool,
 }
 
 impl Default for ServerConfig {
@@ -241,6 +261,9 @@ impl Default for ServerConfig {
             graceful_shutdown_timeout: ReadableDuration(Duration::from_secs(5)),
             background_thread_count: 1,
             labels: BTreeMap::new(),
+            status_max_body_size: ReadableSize::kb(64),
+            enable_links: true,
+            wait_for_init: false,
         }
     }
 }
@@ -416,6 +439,13 @@ impl ServerConfig {
         ] {
             duration_within(problems, key, value, low, hour);
         }
+        within(
+            problems,
+            "server.status-max-body-size",
+            &self.status_max_body_size,
+            &STATUS_BODY_SIZE_MIN,
+            &STATUS_BODY_SIZE_MAX,
+        );
         let threads = &self.background_thread_count;
         within(problems, "server.background-thread-count", threads, &1, &64);
         for (name, value) in &self.labels {
@@ -439,7 +469,7 @@ fn label_char(c: char) -> bool {
 }
 
 /// `[storage]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct StorageConfig {
     /// Path of the data directory. Only one server at a time may use it.
@@ -525,7 +555,7 @@ impl StorageConfig {
 }
 
 /// `[storage.block-cache]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct BlockCacheConfig {
     /// Capacity of the RocksDB block cache. 0 derives it from `memory-usage-limit`; a percentage
@@ -536,7 +566,7 @@ pub struct BlockCacheConfig {
 }
 
 /// `[readpool]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ReadPoolConfig {
     /// The unified pool, which serves all reads.
@@ -544,7 +574,7 @@ pub struct ReadPoolConfig {
 }
 
 /// `[readpool.unified]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct UnifiedReadPoolConfig {
     /// Number of threads in the unified read pool. 0 means 80% of the CPUs, at least 2.
@@ -573,7 +603,7 @@ impl ReadPoolConfig {
 }
 
 /// `[raftstore]`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct RaftstoreConfig {
     /// Disk space that this store may use. 0 means the whole disk.
@@ -631,6 +661,11 @@ pub struct RaftstoreConfig {
     /// Interval in which each leader compares the replicas of its region once. A check reads all
     /// data of the region on every replica. `0s` disables periodic checks.
     pub consistency_check_interval: ReadableDuration,
+    /// A Raft thread writes its log and applies entries itself, which takes the least CPU, until
+    /// its rounds keep taking longer than this. It then uses the pools of `store-io-pool-size` and
+    /// `apply-pool-size`. With 0 it always uses them, so that no write waits for the sync of
+    /// another before it is replicated.
+    pub max_inline_round_time: ReadableDuration,
 }
 
 impl Default for RaftstoreConfig {
@@ -644,7 +679,9 @@ impl Default for RaftstoreConfig {
             raft_election_timeout_ticks: 10,
             store_liveness: true,
             store_liveness_interval: ReadableDuration(liveness::Settings::default().beat_interval),
-            store_liveness_timeout: ReadableDuration(liveness::Settings::default().support_duration),
+            store_liveness_timeout: ReadableDuration(
+                liveness::Settings::default().support_duration,
+            ),
             raft_log_gc_threshold: 50,
             raft_log_gc_count_limit: 196_608,
             raft_log_gc_size_limit: ReadableSize::mb(192),
@@ -655,6 +692,7 @@ impl Default for RaftstoreConfig {
             apply_pool_size: 0,
             snap_generator_pool_size: 0,
             consistency_check_interval: ReadableDuration(Duration::ZERO),
+            max_inline_round_time: ReadableDuration::millis(1),
         }
     }
 }
@@ -721,7 +759,7 @@ impl RaftstoreConfig {
 }
 
 /// `[security]`
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct SecurityConfig {
     /// TLS certificates and allowed clients.
@@ -729,7 +767,14 @@ pub struct SecurityConfig {
     pub tls: security::Config,
     /// Redaction of keys and values in the log: `false` prints them, `true` replaces them with `?`,
     /// and `"marker"` encloses them in markers.
+    #[schemars(with = "serde_json::Value")]
     pub redact_info_log: RedactInfoLog,
+    /// Common names or subject alternative names in the certificates of the other stores and PD
+    /// members. Once the cluster enforces roles, only these may act as its servers, and they may do
+    /// everything. The common name of this server's own certificate always counts.
+    pub node_names: BTreeSet<String>,
+    /// Encryption at rest.
+    pub encryption: encryption::Config,
 }
 
 /// The value of [`SecurityConfig::redact_info_log`]: a boolean or a mode name.
@@ -778,6 +823,16 @@ impl SecurityConfig {
             let key = format!("security.{}", problem.key);
             problems.push(Problem::new(&key, &problem.value, problem.allowed));
         }
+
+        problems.extend(encryption_problems(&self.encryption));
+
+        if !self.node_names.is_empty() && !self.tls.is_enabled() {
+            problems.push(Problem::new(
+                "security.node-names",
+                &format!("{:?}", self.node_names),
+                "without ca-path, cert-path and key-path no server presents a certificate",
+            ));
+        }
     }
 
     /// Returns the redaction mode of the log.
@@ -792,4 +847,14 @@ impl SecurityConfig {
             RedactInfoLog::Mode(RedactName::Marker) => logger::RedactMode::Marker,
         }
     }
+}
+
+/// Returns the invalid settings of `[security.encryption]`, under their full keys.
+pub fn encryption_problems(settings: &encryption::Config) -> Vec<Problem> {
+    let with_section = |problem: online_config::ConfigProblem| {
+        let key = format!("security.encryption.{}", problem.key);
+        Problem::new(&key, &problem.value, problem.allowed)
+    };
+
+    settings.validate().into_iter().map(with_section).collect()
 }

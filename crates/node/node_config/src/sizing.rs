@@ -2,6 +2,7 @@
 
 use online_config::ReadableSize;
 use raftkv::Pools;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Config, Problem};
@@ -25,7 +26,7 @@ const MEMTABLES_IN_DISK_RESERVE: u64 = 8;
 const MEMTABLES_IN_BASE_LEVEL: u64 = 4;
 
 /// `[raft-engine]`
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct RaftEngineConfig {
     /// Total size of the Raft log above which the regions with the oldest entries compact their
@@ -120,7 +121,7 @@ impl Config {
             .min(disk_reserve / MEMTABLES_IN_DISK_RESERVE);
         let derived = (affordable / MIB * MIB).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX);
 
-        let mut rocksdb = self.rocksdb.clone();
+        let mut rocksdb = self.rocksdb.engine.clone();
         for cf in data_cfs(&mut rocksdb) {
             let memtable = or_derived(cf.write_buffer_size.0, derived);
             let base_level = memtable
@@ -163,8 +164,8 @@ impl Config {
         let jobs = (cores / 2 + 2).clamp(3, 16) as i32;
         let files = (open_file_limit / 8 * 5).clamp(64, 40_960) as i32;
         (
-            or_derived(self.rocksdb.max_background_jobs, jobs),
-            or_derived(self.rocksdb.max_open_files, files),
+            or_derived(self.rocksdb.engine.max_background_jobs, jobs),
+            or_derived(self.rocksdb.engine.max_open_files, files),
         )
     }
 }

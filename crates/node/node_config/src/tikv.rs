@@ -11,7 +11,7 @@ use online_config::ReadableSize;
 use toml::{Table, Value};
 
 use crate::Config;
-use crate::base::MESSAGE_OVERHEAD;
+use crate::config::MESSAGE_OVERHEAD;
 use crate::load::{leaves, nearest_key, shown};
 
 /// TiKV's keys with their defaults.

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use data_dir::{ClusterFile, DataDir, Identity, check_nothing_is_missing};
 use futures::executor::block_on;
 use kv::OnFatal;
-use node_config::{Config, ConfigController, Error, ExtraConfig, NodeConfig, Result};
+use node_config::{Config, ConfigController};
 use runtime::Runtime;
 use security::Security;
 use store_tasks::{NodeContext, ShutdownSequence};
@@ -20,6 +20,7 @@ use crate::features::{Services, access_control};
 use crate::grpc::ServiceFactory;
 use crate::startup::{self, Extensions, Started};
 use crate::status::{HeapProfiler, NodeState};
+use crate::{Error, Result};
 
 /// The addresses of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,14 +91,17 @@ pub struct Addrs {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct NodeBuilder {
-    config: NodeConfig,
+    config: Config,
     config_file: Option<PathBuf>,
     extensions: Extensions,
 }
 
-/// Like [`NodeBuilder::new`], with all settings.
-impl From<NodeConfig> for NodeBuilder {
-    fn from(config: NodeConfig) -> Self {
+impl NodeBuilder {
+    /// Creates a builder for a node with this configuration, which is validated at startup.
+    ///
+    /// By default a failed disk write or sync aborts the process: what reached the disk is unknown,
+    /// so neither success nor failure could be reported safely. See [`on_fatal`](Self::on_fatal).
+    pub fn new(config: Config) -> Self {
         let on_fatal: OnFatal = Arc::new(|reason: &str| {
             tracing::error!(reason, "storage engine failed, aborting the process");
             std::process::abort();
@@ -113,24 +117,6 @@ impl From<NodeConfig> for NodeBuilder {
                 heap: None,
             },
         }
-    }
-}
-
-impl NodeBuilder {
-    /// Creates a builder for a node with this configuration, which is validated at startup.
-    ///
-    /// By default a failed disk write or sync aborts the process: what reached the disk is unknown,
-    /// so neither success nor failure could be reported safely. See [`on_fatal`](Self::on_fatal).
-    pub fn new(config: Config) -> Self {
-        NodeBuilder::from(NodeConfig::from(config))
-    }
-
-    /// Sets the settings that [`Config`] has no field for, which otherwise have their defaults.
-    /// [`NodeConfig`] reads both from one file.
-    #[must_use]
-    pub fn extra_config(mut self, extra_config: ExtraConfig) -> Self {
-        self.config.extra = extra_config;
-        self
     }
 
     /// Applies online changes of `log.level` and `security.redact-info-log` to this logger. Without
@@ -180,24 +166,20 @@ impl NodeBuilder {
     /// - [`Error::Config`] if the configuration is invalid, or [`Error::Security`] if the
     ///   certificates cannot be loaded. In both cases nothing has been written.
     /// - [`Error::DataDir`] if the data directory cannot be created, is locked by another server,
-    ///   has an unsupported format, is a copy of a running store's directory, is encrypted
-    ///   and its master key is wrong or missing, or has an access policy that cannot be applied.
+    ///   is corrupt or in an unsupported format, is a copy of a running store's directory, lacks
+    ///   its master key, or does not match the cluster or the configuration.
     /// - [`Error::Bind`] or [`Error::Grpc`] if a listen address is unavailable.
     /// - [`Error::EmbeddedPd`] if the embedded PD fails to start, [`Error::Pd`] if PD rejects the
     ///   store, or [`Error::Rejected`] if it conflicts with another store. Startup waits for an
     ///   unreachable PD without a limit.
-    /// - [`Error::ClusterIdMismatch`], [`Error::FormatMismatch`], [`Error::NotEmpty`] or
-    ///   [`Error::LocalState`] if the stored data does not match the cluster or the configuration,
-    ///   or is corrupt.
     /// - [`Error::Engine`] or [`Error::Kv`] if a storage engine fails, or [`Error::Thread`] if a
     ///   thread cannot be spawned.
-    /// - [`Error::RaftLog`] if the Raft log or the persisted region state cannot be loaded.
     pub fn start(self) -> Result<Node> {
         check_nothing_is_missing(&self.config)?;
 
         let problems = self.config.validate();
         if !problems.is_empty() {
-            return Err(Error::Config(problems));
+            return Err(node_config::Error::Invalid(problems).into());
         }
 
         let process = Process::open(self.config, self.config_file)?;
@@ -225,7 +207,7 @@ struct Process {
 
 impl Process {
     /// Loads the certificates, and locks the data directory. It opens no port.
-    fn open(config: NodeConfig, config_file: Option<PathBuf>) -> Result<Process> {
+    fn open(config: Config, config_file: Option<PathBuf>) -> Result<Process> {
         let security = Security::new(&config.security.tls)?;
         let data_dir = DataDir::open(&config.storage.data_dir)?;
         access_control::open_gate(&security, &config, &data_dir)?;

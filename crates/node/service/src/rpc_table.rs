@@ -299,11 +299,7 @@ pub const RPCS: &[Rpc] = &[
         "tablet_snapshot",
         REPLICATION,
     ),
-    live_unary(
-        "SplitRegion",
-        "split_region",
-        "splits at all keys at once; an unreplicated node returns its single region unchanged",
-    ),
+    live_unary("SplitRegion", "split_region", "splits at all keys at once"),
     live_unary(
         "ReadIndex",
         "read_index",
@@ -331,16 +327,8 @@ pub const RPCS: &[Rpc] = &[
     ),
     no("IsAlive", "is_alive", TIFLASH),
     no("ReportMPPTaskStatus", "report_mpp_task_status", TIFLASH),
-    live_unary(
-        "CheckLeader",
-        "check_leader",
-        "an unreplicated node confirms no region",
-    ),
-    live_unary(
-        "GetStoreSafeTS",
-        "get_store_safe_ts",
-        "0 on an unreplicated node",
-    ),
+    live_unary("CheckLeader", "check_leader", ""),
+    live_unary("GetStoreSafeTS", "get_store_safe_ts", ""),
     live_unary(
         "GetLockWaitInfo",
         "get_lock_wait_info",

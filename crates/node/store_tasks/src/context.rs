@@ -1,5 +1,6 @@
 //! What a node and its store offer to the tasks and features that run on them.
 
+use std::io;
 use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
@@ -7,7 +8,7 @@ use data_dir::{ClusterFile, DataDir, Identity};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::future::select;
-use node_config::{ConfigController, Error, NodeConfig, Result};
+use node_config::{Config, ConfigController};
 use pd_client::{PdClient, RpcClient};
 use raftkv::RaftEngine;
 use runtime::{JoinHandle, Runtime, Shutdown};
@@ -53,11 +54,11 @@ impl NodeContext {
     }
 
     /// Starts a thread pool that stops with the node.
-    pub fn pool(&self, name: &str, threads: usize) -> Result<Pool> {
+    pub fn pool(&self, name: &str, threads: usize) -> io::Result<Pool> {
         let pool = yatp::Builder::new(name)
             .threads(threads)
             .build(&self.runtime)
-            .map_err(|error| Error::Thread(std::io::Error::other(error)))?;
+            .map_err(io::Error::other)?;
 
         let stopped = pool.clone();
         self.shutdown
@@ -71,7 +72,7 @@ pub struct StoreContext<'a, E: KvEngine> {
     /// The node of the store.
     pub node: &'a NodeContext,
     /// The configuration at the start.
-    pub config: &'a NodeConfig,
+    pub config: &'a Config,
     /// The ids of the store, and its first region at the start.
     pub identity: Identity,
     /// The engine of the regions.

@@ -22,7 +22,7 @@ use engine_traits::{Cf, CompactionFilterFactory, KvEngine, Verdict};
 use futures::future::join;
 use gc::{Collector, Data, Expirer, Settings};
 use kvproto::pdpb;
-use node_config::{ConfigController, Result};
+use node_config::ConfigController;
 use pd_client::PdClient;
 use raftkv::RaftEngine;
 use runtime::Clock;
@@ -42,7 +42,7 @@ pub async fn load_safe_point(
     pd: &dyn PdClient,
     concurrency: &ConcurrencyManager,
     format: ApiVersion,
-) -> Result<()> {
+) -> pd_client::Result<()> {
     let points = safe_points(pd, format).await?;
     concurrency.safe_point().advance_to(&points);
     Ok(())
@@ -84,7 +84,7 @@ fn by_keyspace(states: &[pdpb::GCState]) -> pd_client::Result<SafePoints> {
 }
 
 /// Starts GC on the data of `store`, which has API version `F`.
-pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> Result<()> {
+pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> kv::Result<()> {
     let runtime = &store.node.runtime;
     let settings = follow_settings(&store.node.controller);
     let safe_point = store.concurrency.safe_point().clone();
@@ -128,13 +128,13 @@ pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> Result
 /// Returns the settings of `[gc]`, which follow online changes.
 fn follow_settings(controller: &ConfigController) -> Settings {
     let config = controller.config();
-    let settings = Settings::new(&config.gc);
-    settings.set_paused(config.is_gc_paused());
+    let settings = Settings::new(&config.gc.collector);
+    settings.set_paused(config.gc.is_paused());
 
     let changed = settings.clone();
     controller.subscribe_prefix("gc.", move |config| {
-        changed.set(&config.gc);
-        changed.set_paused(config.is_gc_paused());
+        changed.set(&config.gc.collector);
+        changed.set_paused(config.gc.is_paused());
     });
     settings
 }
@@ -146,7 +146,7 @@ fn filter_compactions<E: KvEngine, F: KvFormat>(
     regions: &RaftEngine<E>,
     safe_point: &SafePoint,
     clock: &Clock,
-) -> Result<()> {
+) -> kv::Result<()> {
     if serves_transactions::<F>() {
         let keep_all: CompactionFilterFactory = Arc::new(|| Box::new(|_, _| Verdict::Keep));
         let filter = if_enabled(settings, gc::write_filter(safe_point.clone()), keep_all);

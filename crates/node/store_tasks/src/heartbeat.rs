@@ -121,11 +121,11 @@ pub fn start_heartbeats<E: KvEngine>(store: &StoreContext<'_, E>, sources: Heart
     node.controller
         .subscribe(keys, move |config| changed.set(&config.raftstore));
 
-    let is_gc_paused = Arc::new(AtomicBool::new(store.config.is_gc_paused()));
+    let is_gc_paused = Arc::new(AtomicBool::new(store.config.gc.is_paused()));
     let reported = is_gc_paused.clone();
     node.controller
         .subscribe(&["gc.ratio-threshold"], move |config| {
-            reported.store(config.is_gc_paused(), Ordering::Relaxed);
+            reported.store(config.gc.is_paused(), Ordering::Relaxed);
         });
 
     if let Some(encryption) = sources.encryption.clone() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engine_traits::KvEngine;
 use futures::future::select;
-use node_config::{LoadSplitConfig, NodeConfig};
+use node_config::{Config, LoadSplitConfig};
 use parking_lot::Mutex;
 use raftkv::{LoadThresholds, RaftEngine};
 use runtime::{Runtime, Shutdown};
@@ -32,9 +32,9 @@ const RATIO_FOR_MOST_PARTS: u64 = 4;
 /// Starts to split hot regions whenever the store is saturated.
 pub fn start_load_split<E: KvEngine>(store: &StoreContext<'_, E>, read_pool: &Pool) {
     let node = store.node;
-    let settings_of = |config: &NodeConfig| {
+    let settings_of = |config: &Config| {
         let thresholds = configured_thresholds(&config.split);
-        (thresholds, config.split_cpu_threshold())
+        (thresholds, config.split.cpu_threshold)
     };
 
     let settings = Arc::new(Mutex::new(settings_of(store.config)));

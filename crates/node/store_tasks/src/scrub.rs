@@ -31,7 +31,7 @@ const METADATA_BYTES: u64 = 128 << 10;
 /// Starts the scrub, unless it is turned off.
 pub fn start_scrub<E: KvEngine>(store: &StoreContext<'_, E>) {
     let node = store.node;
-    let interval = store.config.scrub_interval();
+    let interval = store.config.rocksdb.scrub_interval.0;
     if interval.is_zero() {
         return;
     }
@@ -39,7 +39,7 @@ pub fn start_scrub<E: KvEngine>(store: &StoreContext<'_, E>) {
     let scrub = Scrub {
         engine: store.regions.kv_engine().clone(),
         interval,
-        bytes_per_sec: store.config.scrub_bytes_per_sec(),
+        bytes_per_sec: store.config.rocksdb.scrub_bytes_per_sec.0,
         runtime: node.runtime.clone(),
     };
     let task = node.spawn_on_data_dir("scrub", scrub.run());

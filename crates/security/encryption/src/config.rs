@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use online_config::{ConfigProblem, ReadableDuration};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 const ROTATION_PERIOD_DEFAULT: ReadableDuration = ReadableDuration::hours(7 * 24);
@@ -90,18 +91,21 @@ impl From<MasterKeyTable> for MasterKeyConfig {
 }
 
 /// The settings of encryption at rest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct Config {
     /// The cipher of new files: `plaintext`, `aes128-ctr`, `aes192-ctr` or `aes256-ctr`. A change
     /// leaves existing files as they are.
+    #[schemars(with = "String")]
     pub data_encryption_method: Method,
     /// The age at which a data key is replaced for new files.
     pub data_key_rotation_period: ReadableDuration,
     /// The key that wraps the data keys.
+    #[schemars(with = "serde_json::Value")]
     pub master_key: MasterKeyConfig,
     /// The key that wrapped them before. It is needed until the server has rewrapped them once.
+    #[schemars(with = "serde_json::Value")]
     pub previous_master_key: MasterKeyConfig,
 }
 

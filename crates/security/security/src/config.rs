@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use online_config::ConfigProblem;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Certificate paths and client allow lists.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Path of the PEM file with the CA certificates that are trusted for clients and other

@@ -1,13 +1,13 @@
 //! Configuration files.
 
-use node_config::NodeConfig;
+use node_config::Config;
 
 /// Fuzzes the configuration parser: an accepted file round-trips, and a valid one can be used.
 pub fn config(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    let loaded = match NodeConfig::from_toml(text) {
+    let loaded = match Config::from_toml(text) {
         Ok(loaded) => loaded,
         Err(error) => {
             assert!(!error.to_string().is_empty());
@@ -15,7 +15,7 @@ pub fn config(data: &[u8]) {
         }
     };
     let config = loaded.config;
-    let again = NodeConfig::from_toml(&config.to_toml());
+    let again = Config::from_toml(&config.to_toml());
     match again {
         Ok(again) => {
             assert_eq!(again.config, config);
@@ -28,9 +28,8 @@ pub fn config(data: &[u8]) {
         assert!(!problem.to_string().is_empty());
     }
     if problems.is_empty() {
-        let base = &config.base;
-        let _ = (base.storage(), base.logger(), base.kv_engine());
-        let _ = base.local_engine();
+        let _ = (config.storage(), config.logger(), config.kv_engine());
+        let _ = config.local_engine();
         let effective = config.effective();
         assert_eq!(
             effective.validate(),

@@ -1,6 +1,7 @@
 //! GC settings, with TiKV's names where a key has the same meaning. Every setting must be used.
 
 use online_config::{ConfigProblem, ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Bounds of the interval between safe point polls.
@@ -8,7 +9,7 @@ const POLL_INTERVAL_MIN: ReadableDuration = ReadableDuration::millis(100);
 const POLL_INTERVAL_MAX: ReadableDuration = ReadableDuration::hours(1);
 
 /// Garbage collection (GC) of obsolete MVCC versions on a store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Number of keys that GC scans in one step, after which it pauses for three times the duration

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use online_config::{ConfigProblem, ReadableDuration, ReadableSize, duration_or_millis};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Bounds on the lock wait timeout. Clients expect a response within seconds.
@@ -14,7 +15,7 @@ const WAIT_TIMEOUT_MAX: ReadableDuration = ReadableDuration(Duration::from_secs(
 const WAIT_MEMORY_MIN: ReadableSize = ReadableSize::kb(64);
 
 /// The `[pessimistic-txn]` section: how pessimistic transactions lock and wait.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Maximum time that a request waits for a lock before it fails with the lock's holder; also

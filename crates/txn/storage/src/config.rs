@@ -2,6 +2,7 @@
 //! Must never: hold a setting that is not used.
 
 use online_config::{ReadableDuration, ReadableSize};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Bounds on the number of shards of the latch table.
@@ -47,11 +48,12 @@ impl From<ActionOnInvalidUpdate> for concurrency_manager::InvalidMaxTsAction {
 }
 
 /// The `[storage.max-ts]` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct MaxTsConfig {
     /// Action on a timestamp that PD has not reached: `error` or `log`. Use `log` only to keep
     /// serving a client with a broken clock while it is being repaired.
+    #[schemars(with = "String")]
     pub action_on_invalid_update: ActionOnInvalidUpdate,
     /// How far the timestamp of a follower read may be ahead of PD's time, as the leader knows it.
     /// At least 20s. The timestamp of a client's own request may be 0.1 s ahead.
@@ -68,7 +70,7 @@ impl Default for MaxTsConfig {
 }
 
 /// The `[storage.flow-control]` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct FlowControlConfig {
     /// Whether to throttle writes before the engine stalls them. If disabled, only the engine's own
@@ -103,7 +105,7 @@ impl Default for FlowControlConfig {
 }
 
 /// The `[storage]` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Number of shards of the latch table, rounded up to a power of two and capped at 256.

@@ -8,8 +8,8 @@ use serde_json::json;
 use super::*;
 use crate::Config;
 
-fn controller(file: Option<PathBuf>) -> (ConfigController, Arc<Mutex<Vec<NodeConfig>>>) {
-    let controller = ConfigController::new(NodeConfig::default(), file);
+fn controller(file: Option<PathBuf>) -> (ConfigController, Arc<Mutex<Vec<Config>>>) {
+    let controller = ConfigController::new(Config::default(), file);
     let applied = Arc::new(Mutex::new(Vec::new()));
     let sink = applied.clone();
     let keys = &[
@@ -30,7 +30,7 @@ fn change(controller: &ConfigController, change: Json) -> Result<()> {
 
 fn problems(result: Result<()>) -> Vec<String> {
     match result {
-        Err(Error::Config(problems)) => problems.iter().map(ToString::to_string).collect(),
+        Err(Error::Invalid(problems)) => problems.iter().map(ToString::to_string).collect(),
         other => panic!("{other:?}"),
     }
 }
@@ -40,7 +40,7 @@ fn change_is_stored_and_dispatched() {
     let (controller, applied) = controller(None);
     let wanted = json!({"log.level": "debug", "slow-log-threshold": "5ms"});
     change(&controller, wanted).unwrap();
-    assert_eq!(controller.config().base.log.level, logger::Level::Debug);
+    assert_eq!(controller.config().log.level, logger::Level::Debug);
     let applied = applied.lock();
     assert_eq!(applied.len(), 1, "a handler is called once per change");
     assert_eq!(applied[0], controller.config());
@@ -67,7 +67,7 @@ fn all_problems_are_reported_and_nothing_is_applied() {
              error",
         ]
     );
-    assert_eq!(controller.config(), NodeConfig::default());
+    assert_eq!(controller.config(), Config::default());
     assert!(applied.lock().is_empty());
 }
 
@@ -82,7 +82,7 @@ fn change_that_fails_validation_is_rejected() {
         found[0].starts_with("storage.block-cache.capacity = 5B: must be"),
         "{found:?}"
     );
-    assert_eq!(controller.config(), NodeConfig::default());
+    assert_eq!(controller.config(), Config::default());
     assert!(applied.lock().is_empty());
 }
 
@@ -117,8 +117,8 @@ fn change_is_rejected_if_the_file_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let (controller, applied) = controller(Some(dir.path().join("gone/config.toml")));
     let error = change(&controller, json!({"log.level": "warn"})).unwrap_err();
-    assert!(matches!(error, Error::WriteConfig { .. }), "{error}");
-    assert_eq!(controller.config(), NodeConfig::default());
+    assert!(matches!(error, Error::Write { .. }), "{error}");
+    assert_eq!(controller.config(), Config::default());
     assert!(applied.lock().is_empty());
 }
 
@@ -132,7 +132,7 @@ fn reload_applies_only_online_keys() {
         controller.reload()
     };
     with("server.addr = 'a:1'\nslow-log-threshold = '7s'\n[log]\nlevel = 'warn'\n").unwrap();
-    let config = controller.config().base;
+    let config = controller.config();
     assert_eq!(config.log.level, logger::Level::Warn);
     assert_eq!(config.slow_log_threshold.as_millis(), 7000);
     assert_eq!(config.server, Config::default().server);
@@ -140,14 +140,14 @@ fn reload_applies_only_online_keys() {
 
     let wrong = with("slow-log-threshold = '1s'\n[log]\nlevel = 'loud'\n");
     assert!(problems(wrong)[0].starts_with("log.level"));
-    assert_eq!(controller.config().base, config);
+    assert_eq!(controller.config(), config);
 
     // A key that was removed from the file reverts to its default.
     with("").unwrap();
-    assert_eq!(controller.config(), NodeConfig::default());
+    assert_eq!(controller.config(), Config::default());
     fs::remove_file(&file).unwrap();
     let error = controller.reload().unwrap_err();
-    assert!(matches!(error, Error::ReadConfig { .. }), "{error}");
+    assert!(matches!(error, Error::Read { .. }), "{error}");
 }
 
 #[test]

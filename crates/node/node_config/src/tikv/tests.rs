@@ -1,8 +1,7 @@
 //! Configurations that TiKV accepts.
 
 use super::*;
-use crate::Error;
-use crate::{Loaded, RedactName};
+use crate::{Error, Loaded, RedactName};
 
 /// Loads a configuration that must be valid, and returns it with its warnings.
 fn accepted(text: &str) -> (Config, Vec<String>) {
@@ -16,7 +15,7 @@ fn accepted(text: &str) -> (Config, Vec<String>) {
 
 fn rejected(text: &str) -> String {
     match Config::from_toml(text) {
-        Err(Error::Config(problems)) => format!("{problems:?}"),
+        Err(Error::Invalid(problems)) => format!("{problems:?}"),
         other => panic!("{text}\n{other:?}"),
     }
 }
@@ -34,7 +33,7 @@ fn the_defaults_of_tikv_are_accepted() {
         "here: raft-engine",
         "here: coprocessor",
         "readpool.coprocessor, readpool.storage, readpool.unified.auto-adjust-pool-size",
-        "here: security.encryption, security.override-ssl-target",
+        "security.encryption.file-dictionary-rewrite-threshold, security.override-ssl-target",
     ];
     for section in sections {
         let lines = warnings.iter().filter(|line| line.contains(section));
@@ -86,7 +85,7 @@ fn tikv_only_values_are_accepted() {
             "security.encryption.data-encryption-method = 'plaintext'",
             0,
         ),
-        ("security.encryption.master-key.type = 'plaintext'", 1),
+        ("security.encryption.master-key.type = 'plaintext'", 0),
         ("log.level = 'fatal'", 0),
         ("log.level = 'critical'", 0),
         ("security.redact-info-log = 'true'", 0),
@@ -180,7 +179,6 @@ fn unsupported_numbers_are_clamped_to_valid_ones() {
 #[test]
 fn unsupported_guarantees_and_invalid_values_are_rejected() {
     for text in [
-        "security.encryption.data-encryption-method = 'aes256-ctr'",
         "storage.engine = 'partitioned-raft-kv'",
         "storage.scheduler-concurrency = -1",
         "memory-usage-limit = '101%'",

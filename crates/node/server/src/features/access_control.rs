@@ -12,7 +12,7 @@ use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb::LockInfo;
-use node_config::{Config, Error, NodeConfig, Result};
+use node_config::Config;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::{Gate, GateSettings, Security};
@@ -22,25 +22,23 @@ use tokio::sync::OnceCell;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::Services;
+use crate::{Error, Result};
 
 /// Loads the saved policy. It must precede the opening of any port.
-pub(crate) fn open_gate(
-    security: &Security,
-    config: &NodeConfig,
-    data_dir: &DataDir,
-) -> Result<()> {
+pub(crate) fn open_gate(security: &Security, config: &Config, data_dir: &DataDir) -> Result<()> {
     let settings = GateSettings {
-        node_names: config.node_names().clone(),
+        node_names: config.security.node_names.clone(),
         directory: data_dir.path().to_owned(),
         allows_any_storage: config.backup.allowed_storage.is_empty(),
     };
 
     Gate::of(security)
         .open(settings)
-        .map_err(|reason| Error::DataDir {
+        .map_err(|reason| data_dir::Error::Unusable {
             path: data_dir.path().to_owned(),
             reason,
-        })
+        })?;
+    Ok(())
 }
 
 /// Serves the calls through which the PD leader sends the policy.

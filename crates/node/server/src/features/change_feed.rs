@@ -7,10 +7,11 @@ use cdc::ChangeDataService;
 use change_feed::{Hub, HubParts, Limits};
 use data_dir::RememberedGaps;
 use engine_rocks::RocksEngine;
-use node_config::{CdcConfig, Result, sys};
+use node_config::{CdcConfig, sys};
 use security::Gate;
 
 use super::{FeatureContext, Services};
+use crate::{Error, Result};
 
 /// The bounds of the threads for all feeds. With two, a feed that waits for the disk does not hold
 /// up all others.
@@ -56,7 +57,7 @@ pub(super) fn start(
     let change_data = ChangeDataService {
         hub: hub.clone(),
         cluster_id: store.identity.cluster_id,
-        pool: node.pool("cdc", threads)?,
+        pool: node.pool("cdc", threads).map_err(Error::Thread)?,
         shutdown: node.tasks_stop(),
         gate: Gate::of(&node.security),
     };

@@ -7,11 +7,11 @@ use cluster_control::{Floors, rpc};
 use data_dir::highest_id;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
-use node_config::Result;
 use pd_group::Host as _;
 use runtime::{Clock, Runtime};
 
 use super::{FeatureContext, Services};
+use crate::Result;
 use crate::status::NodeState;
 
 /// Raises the timestamp floor above the data, unless the clock is. It blocks on disk IO.

@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use api_version::ApiVersion;
 use client::ToolClient;
 use http_api::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits, RecordLimits};
-use node_config::{Error, NodeConfig, Result, sys};
+use node_config::{Config, sys};
 use pd_client::RpcClient;
 use store_tasks::{NodeContext, ShutdownPhase};
 
 use crate::grpc::GrpcThreads;
 use crate::startup::Reservation;
+use crate::{Error, Result};
 
 const ADDR_KEY: &str = "api.addr";
 
@@ -20,8 +21,8 @@ const CONNECTIONS_MIN: usize = 16;
 
 /// Reserves the address of the API, if it is on. That comes first, so that a port in use stops the
 /// start before the node joins a cluster.
-pub(crate) fn reserve_port(config: &NodeConfig) -> Result<Option<Reservation>> {
-    match config.api().addr.as_str() {
+pub(crate) fn reserve_port(config: &Config) -> Result<Option<Reservation>> {
+    match config.api.addr.as_str() {
         "" => Ok(None),
         addr => Reservation::new(ADDR_KEY, addr).map(Some),
     }
@@ -49,7 +50,7 @@ pub(crate) fn start(
     let started = ApiServer::start(options, keyspaces, &node.runtime);
     let api = started.map_err(|error| Error::Bind {
         what: ADDR_KEY,
-        addr: config.api().addr.clone(),
+        addr: config.api.addr.clone(),
         error,
     })?;
     let addr = api.addr();
@@ -74,26 +75,26 @@ fn keyspaces(node: &NodeContext, threads: &GrpcThreads, pd: &RpcClient) -> Resul
         .map_err(|error| Error::Grpc(format!("the HTTP API's client: {error}")))?;
 
     let limits = RecordLimits {
-        idempotency_ttl: config.api().idempotency_ttl.0,
-        quota_bytes: config.api().record_quota.0,
+        idempotency_ttl: config.api.idempotency_ttl.0,
+        quota_bytes: config.api.record_quota.0,
     };
     Ok(Keyspaces::new(client, layout, limits))
 }
 
 /// Adds the names that the operator has given this server.
-fn allowed_hosts(config: &NodeConfig) -> Vec<String> {
-    let own_addresses = [&config.api().addr, config.server.advertised()];
+fn allowed_hosts(config: &Config) -> Vec<String> {
+    let own_addresses = [&config.api.addr, config.server.advertised()];
     let own_hosts = own_addresses
         .into_iter()
         .filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
 
-    let configured = config.api().allowed_hosts.iter().cloned();
+    let configured = config.api.allowed_hosts.iter().cloned();
     configured.chain(own_hosts).collect()
 }
 
 /// Connections must not take the file descriptors that RocksDB may need: it fails without one.
-fn limits(config: &NodeConfig, open_file_limit: u64) -> Limits {
-    let api = config.api();
+fn limits(config: &Config, open_file_limit: u64) -> Limits {
+    let api = &config.api;
 
     // One eighth is for gRPC and the Raft log.
     let rocksdb_files = u64::from(config.kv_engine().max_open_files.unsigned_abs());
@@ -132,7 +133,7 @@ mod tests {
     #[test_case(1024 => (12, 16); "none to spare")]
     fn watches_and_connections(open_file_limit: u64) -> (usize, usize) {
         let file = "rocksdb.max-open-files = 1000";
-        let config = NodeConfig::from_toml(file).unwrap().config;
+        let config = Config::from_toml(file).unwrap().config;
 
         let limits = limits(&config, open_file_limit);
         (limits.watches_max, limits.connections_max)

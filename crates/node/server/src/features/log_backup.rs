@@ -16,7 +16,7 @@ pub(super) fn start(
 ) {
     let store = context.store;
     let node = store.node;
-    if !store.config.log_backup().enable {
+    if !store.config.log_backup.enable {
         return;
     }
 
@@ -30,12 +30,12 @@ pub(super) fn start(
         shutdown: node.tasks_stop(),
         gate: Gate::of(&node.security),
     };
-    let log_backup = LogBackup::start(parts, settings(store.config.log_backup()));
+    let log_backup = LogBackup::start(parts, settings(&store.config.log_backup));
 
     let changed = log_backup.clone();
     node.controller
         .subscribe_prefix("log-backup.", move |config| {
-            changed.set_settings(settings(config.log_backup()));
+            changed.set_settings(settings(&config.log_backup));
         });
 
     services.add(move || log_backup.service());

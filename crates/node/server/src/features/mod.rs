@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use engine_rocks::RocksEngine;
 use external_storage::Policy;
-use node_config::Result;
 use resource_control::BackgroundLimits;
 use storage::CausalTs;
 use store_tasks::{FeedReports, StoreContext};
 
+use crate::Result;
 use crate::grpc::ServiceFactory;
 use crate::status::NodeState;
 

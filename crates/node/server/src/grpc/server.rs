@@ -11,13 +11,14 @@ use grpcio::Environment;
 use kv::Engine;
 use kvproto::healthpb::create_health;
 use lock_manager::LockManager;
-use node_config::{Error, Result, ServerConfig};
+use node_config::ServerConfig;
 use runtime::{Runtime, Timer};
 use security::Security;
 use service::{HealthService, InFlight, Service, ServiceParts, ServingStatus};
 use storage::Storage;
 
 use super::builder::{BuilderFactory, GrpcBuilderFactory};
+use crate::{Error, Result};
 
 /// How long shutdown waits for completed responses to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);

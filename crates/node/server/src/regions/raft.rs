@@ -10,7 +10,7 @@ use engine_rocks::RocksEngine;
 use futures::channel::mpsc::UnboundedSender;
 use grpcio::Environment;
 use kv::OnFatal;
-use node_config::{Config, Error, NodeConfig, RaftEngineConfig, Result, sys};
+use node_config::{Config, RaftEngineConfig, sys};
 use pd_client::PdClient;
 use raft_log_engine::{CachedLog, DiskLog, LogOwner, RaftLog, TimedLog};
 use raftkv::{Hooks, Inbox, Options, RaftEngine};
@@ -18,6 +18,7 @@ use raftstore::StagedSsts;
 use store_tasks::{NodeContext, PdSplitIds, RegionEvent, metrics};
 
 use super::transport::{NodeTransport, raft_client};
+use crate::Result;
 use crate::features::consistency;
 
 /// Maximum bytes of queued incoming Raft messages.
@@ -26,7 +27,7 @@ const INBOX_BYTES_MAX: usize = 256 << 20;
 /// What the regions of a store run on.
 pub(crate) struct RegionParts<'a> {
     pub(crate) node: &'a NodeContext,
-    pub(crate) config: &'a NodeConfig,
+    pub(crate) config: &'a Config,
     pub(crate) identity: &'a Identity,
     /// Holds the data of all regions.
     pub(crate) engine: RocksEngine,
@@ -86,7 +87,7 @@ pub(crate) fn start(parts: RegionParts<'_>) -> Result<RaftEngine<RocksEngine>> {
         data_files: parts.data_files,
         on_fatal: parts.on_fatal,
         pools,
-        inline_round_max: config.max_inline_round_time().0,
+        inline_round_max: config.raftstore.max_inline_round_time.0,
         hooks,
         checks_invariants: false,
     };
@@ -105,7 +106,7 @@ fn open_raft_log(
     let data_dir = parts.node.data_dir.path();
 
     // The format rises first: a version that knows no Raft log would miss the writes in it.
-    format_mark::raise(data_dir).map_err(|reason| Error::DataDir {
+    format_mark::raise(data_dir).map_err(|reason| data_dir::Error::Unusable {
         path: data_dir.to_owned(),
         reason,
     })?;

@@ -72,7 +72,7 @@ pub(super) fn raft_client(parts: &RegionParts<'_>, reports: Arc<dyn RaftReports>
         snapshots: snapshot_limits(parts),
     };
 
-    if config.enable_links() && config.raftstore.store_liveness {
+    if config.server.enable_links && config.raftstore.store_liveness {
         let shard_of = raftstore::shard_of;
         RaftClient::new(links, Carrier::Links { shard_of })
     } else {

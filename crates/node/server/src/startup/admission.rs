@@ -9,13 +9,14 @@ use cluster_control::extension::StoreProfile;
 use cluster_control::settings::{self, Conflict};
 use grpcio::Environment;
 use kvproto::metapb::Store;
-use node_config::{Config, Error, Result};
+use node_config::Config;
 use pd_client::PdClient;
 use pd_core::stores::is_gone;
 use pd_core::version::{UPGRADE_STEP, is_outdated};
 use security::Security;
 
 use super::duplicate_store::is_running_at;
+use crate::{Error, Result};
 
 /// Returns the settings that must be the same on all stores, and the URLs of the embedded PD.
 pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> StoreProfile {
@@ -98,10 +99,10 @@ impl Admission<'_> {
                 .cloned(),
         );
         let unusable = |reason| {
-            Err(Error::DataDir {
+            Err(Error::DataDir(data_dir::Error::Unusable {
                 path: self.data_dir.to_owned(),
                 reason,
-            })
+            }))
         };
         if known.as_ref().is_some_and(is_gone) {
             return unusable(format!(

@@ -10,7 +10,7 @@ use data_dir::{Identity, PdLocation, bootstrap, check_pd};
 use engine_rocks::{RocksEngine, Role};
 use engine_traits::KvEngine;
 use kvproto::metapb::{Store, StoreLabel};
-use node_config::{COMPATIBLE_VERSION, Config, Result};
+use node_config::{COMPATIBLE_VERSION, Config};
 use pd_client::{PdClient as _, RpcClient};
 use pd_group::Host as _;
 use store_tasks::{ShutdownPhase, first_max_ts_limit, load_safe_point};
@@ -20,6 +20,7 @@ use super::admission::{self, Admission};
 use super::embedded_pd::EmbeddedPd;
 use super::pd_link::{PdLink, retry_until_pd_responds};
 use super::ports::GrpcPorts;
+use crate::Result;
 use crate::node::Addrs;
 
 /// The PD of a node.
@@ -113,7 +114,7 @@ pub(super) fn pd_link<'a>(
         configured: endpoints,
         embedded_cluster_id: embedded.map(pd_group::Server::cluster_id),
         remembered: file.pd_urls(),
-        serves_http_api: !startup.config.api().addr.is_empty(),
+        serves_http_api: !startup.config.api.addr.is_empty(),
         security: &node.security,
         env: startup.threads.env(),
         runtime: &node.runtime,
@@ -218,7 +219,7 @@ async fn admit(
             // Another store may have bootstrapped the cluster since the first check.
             admission.check(&store).await?;
         }
-        Ok(identity)
+        Result::Ok(identity)
     };
     let identity = retry_until_pd_responds(&node.runtime, attempt)
         .await

@@ -12,13 +12,14 @@ use data_dir::{
 };
 use engine_rocks::{RocksEngine, Role, verify_database};
 use engine_traits::KvEngine;
-use node_config::{Config, ConfigController, Error, Result};
+use node_config::{Config, ConfigController};
 use pd_group::{Host as _, verify_member_log};
 use raft_log_engine::{LogOwner, verify_log};
 use store_tasks::ShutdownPhase;
 
 use super::Startup;
 use super::cluster::pd_link;
+use crate::Result;
 
 /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
 pub(super) async fn open_data_keys(startup: &Startup<'_>) -> Result<()> {
@@ -86,15 +87,15 @@ pub(super) async fn open_kv_engine(startup: &Startup<'_>) -> Result<RocksEngine>
 /// Opens the RocksDB of the regions. Its role fences it against the versions that would ignore the
 /// Raft log, and lets it keep large values in blob files.
 fn open_rocksdb(startup: &Startup<'_>) -> Result<RocksEngine> {
+    let config = startup.config;
     let path = startup.node.data_dir.kv();
-    let config = startup.config.kv_engine();
     let role = Role::Replicated {
-        min_blob_bytes: startup.config.min_blob_bytes(),
+        min_blob_bytes: config.rocksdb.min_blob_bytes(&config.storage),
     };
 
     Ok(RocksEngine::open_as(
         &path,
-        &config,
+        &config.kv_engine(),
         role,
         startup.data_files(),
     )?)
@@ -138,9 +139,11 @@ fn check_data(startup: &Startup<'_>, engine: &impl KvEngine) -> Result<()> {
         cluster_id: ident.get_cluster_id(),
         server_id: ident.get_store_id(),
     });
-    LogOwner::check(&data_dir.join(format_mark::RAFT), owner).map_err(|reason| Error::DataDir {
-        path: data_dir.to_owned(),
-        reason,
+    LogOwner::check(&data_dir.join(format_mark::RAFT), owner).map_err(|reason| {
+        data_dir::Error::Unusable {
+            path: data_dir.to_owned(),
+            reason,
+        }
     })?;
 
     check_format(
@@ -148,7 +151,8 @@ fn check_data(startup: &Startup<'_>, engine: &impl KvEngine) -> Result<()> {
         data_dir,
         &startup.data_files(),
         startup.config.storage.format(),
-    )
+    )?;
+    Ok(())
 }
 
 /// Reads what the data directory knows of its cluster, if it belongs to one.

@@ -2,11 +2,12 @@
 //! and otherwise forwards calls to the leader.
 
 use engine_traits::KvEngine;
-use node_config::{EmbeddedPdConfig, Error, Result};
+use node_config::EmbeddedPdConfig;
 use pd_group::Host as _;
 
 use super::Startup;
 use super::reservation::{self, Reservation};
+use crate::{Error, Result};
 
 /// Opens the embedded PD server of a starting node.
 pub(super) struct EmbeddedPd<'a> {
@@ -66,7 +67,7 @@ impl EmbeddedPd<'_> {
             members_max: embedded.max_members,
             replaces_lost: true,
             initial_cluster: initial_members.map(|(_, addr)| self.url(addr)).collect(),
-            waits_for_init: self.startup.config.extra.server.wait_for_init,
+            waits_for_init: self.startup.config.server.wait_for_init,
             force_new_cluster: embedded.force_new_cluster,
             settings: self.startup.config.initial_pd_settings(),
             host: Some(node.cluster_file.clone()),

@@ -9,9 +9,10 @@
 use std::time::Duration;
 
 use data_dir::Identity;
-use node_config::Result;
 use pd_client::{PdClient, RegionWithLeader};
 use runtime::Timer;
+
+use crate::Result;
 
 /// How long startup waits for the split.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);

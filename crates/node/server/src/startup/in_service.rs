@@ -8,12 +8,12 @@ use data_dir::Identity;
 use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::future::join;
-use node_config::Result;
 use store_tasks::{NodeContext, ShutdownPhase, StoreContext};
 
 use super::Startup;
 use super::cluster::Pd;
 use super::first_region::wait_for_split;
+use crate::Result;
 use crate::status::Readiness;
 
 /// How long startup waits for the embedded PD to join the group. It goes on trying afterwards.

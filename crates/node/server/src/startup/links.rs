@@ -17,7 +17,7 @@ pub(super) fn listen(
     status_port: Option<u16>,
 ) -> Arc<LinkListener> {
     let server = &store.config.server;
-    let port = if !store.config.enable_links() {
+    let port = if !store.config.server.enable_links {
         Err("it has server.enable-links = false")
     } else if !store.config.raftstore.store_liveness {
         Err("it has raftstore.store-liveness = false")

@@ -24,11 +24,12 @@ use std::sync::atomic::Ordering;
 use data_dir::Identity;
 use data_files::DataFiles;
 use kv::OnFatal;
-use node_config::{NodeConfig, Result};
+use node_config::Config;
 use service::SlowLog;
 use store_tasks::{NodeContext, start_scrub};
 
 pub(crate) use self::reservation::Reservation;
+use crate::Result;
 use crate::features::{Services, http_api};
 use crate::grpc::GrpcThreads;
 use crate::node::Addrs;
@@ -53,7 +54,7 @@ pub(crate) struct Started {
 struct Startup<'a> {
     node: &'a NodeContext,
     state: &'a Arc<NodeState>,
-    config: &'a NodeConfig,
+    config: &'a Config,
     threads: GrpcThreads,
     on_fatal: OnFatal,
     /// When the start began, in seconds since 1970.
@@ -135,7 +136,7 @@ pub(crate) async fn start(
     })
 }
 
-fn warn_of_excess_memory(config: &NodeConfig) {
+fn warn_of_excess_memory(config: &Config) {
     let memory = config.memory_plan();
 
     if memory.total() > memory.limit {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use client::PD_BACKOFF_MAX;
 use grpcio::Environment;
-use node_config::{Error, Result};
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
+
+use crate::{Error, Result};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -18,13 +19,17 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_REMINDER: Duration = Duration::from_secs(2);
 
 /// Repeats a step of the startup for as long as it fails for lack of a PD leader.
-pub(super) async fn retry_until_pd_responds<T, F: Future<Output = Result<T>>>(
+pub(super) async fn retry_until_pd_responds<T, E, F>(
     runtime: &Runtime,
     step: impl Fn() -> F,
-) -> Result<T> {
+) -> Result<T>
+where
+    F: Future<Output = std::result::Result<T, E>>,
+    E: Into<Error>,
+{
     let mut reminder = runtime.clock.now() + FIRST_REMINDER;
     loop {
-        match step().await {
+        match step().await.map_err(E::into) {
             Err(Error::Pd(error)) if error.is_transient() => {
                 if runtime.clock.now() >= reminder {
                     reminder = runtime.clock.now() + REMINDER_INTERVAL;
@@ -77,10 +82,10 @@ impl PdLink<'_> {
                 got,
             }) => {
                 if self.is_bootstrapped_at(&endpoint, got).await? {
-                    return Err(Error::ClusterIdMismatch {
+                    return Err(Error::DataDir(data_dir::Error::ClusterIdMismatch {
                         stored: expected,
                         pd: got,
-                    });
+                    }));
                 }
                 pd_client::Error::Unreachable {
                     endpoints: vec![endpoint],

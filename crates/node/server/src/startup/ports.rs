@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use node_config::{Config, Result};
+use node_config::Config;
 use security::{ClientCertificate, Gate, HttpVersions};
 use store_tasks::ShutdownPhase;
 
 use super::Startup;
 use super::reservation::{Reservation, advertised};
+use crate::Result;
 use crate::grpc::GrpcThreads;
 use crate::node::Addrs;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};

@@ -8,7 +8,6 @@ use cluster_control::GrpcControl;
 use engine_rocks::RocksEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
-use node_config::Result;
 use pd_client::{PdClient as _, RpcClient};
 use raftkv::RaftEngine;
 use security::Gate;
@@ -21,6 +20,7 @@ use super::cluster::{Member, Pd};
 use super::pd_link::retry_until_pd_responds;
 use super::ports::GrpcPorts;
 use super::{Startup, admission};
+use crate::Result;
 use crate::features::{access_control, floors};
 use crate::regions::{self, RegionParts};
 
@@ -69,7 +69,7 @@ pub(super) async fn start_regions<'a>(
     close_at_shutdown(startup, &regions);
     show_in_status(startup, &regions);
 
-    let register = || async { Ok(pd.client.put_store(member.description.clone()).await?) };
+    let register = || pd.client.put_store(member.description.clone());
     retry_until_pd_responds(&node.runtime, register)
         .await
         .map_err(admission::explain)?;

@@ -9,9 +9,10 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
 
-use node_config::{Error, Result};
 use rustix::net::sockopt::set_socket_reuseaddr;
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
+
+use crate::{Error, Result};
 
 /// An address that this process has bound.
 #[derive(Debug)]

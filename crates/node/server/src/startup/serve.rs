@@ -9,7 +9,7 @@ use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use lock_manager::Detector;
-use node_config::{Error, Result, sys};
+use node_config::sys;
 use pd_client::PdClient as _;
 use raft_transport::{LinkListener, RaftService, ServiceIdentity, liveness_service};
 use raftkv::RaftEngine;
@@ -29,6 +29,7 @@ use crate::features::{self, FeatureContext, Services, access_control, pessimisti
 use crate::grpc::{
     ClusterStores, GrpcThreads, MESSAGE_BYTES_MAX, PortOptions, Server, ServerOptions, grpc_yield,
 };
+use crate::{Error, Result};
 
 /// Serves `regions` at `ports`, with `services` beside the store's own.
 pub(super) fn serve<'a>(
@@ -138,7 +139,9 @@ fn open_storage<F: KvFormat>(
 
     let read_pool = start_read_pool(store)?;
     start_load_split(store, &read_pool);
-    let scheduler_pool = node.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
+    let scheduler_pool = node
+        .pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))
+        .map_err(Error::Thread)?;
 
     let mut storage = Storage::new(
         store.regions.clone(),
@@ -165,7 +168,9 @@ fn open_storage<F: KvFormat>(
 /// Starts the pool for reads, whose size follows online changes.
 fn start_read_pool(store: &StoreContext<'_, RocksEngine>) -> Result<Pool> {
     let node = store.node;
-    let pool = node.pool("unified-read", store.config.readpool.threads())?;
+    let pool = node
+        .pool("unified-read", store.config.readpool.threads())
+        .map_err(Error::Thread)?;
 
     let resized = pool.clone();
     node.controller
@@ -253,7 +258,7 @@ fn raft_service(
         .with_gate(Gate::of(&node.security))
         .with_raft_inbox(inbox.clone())
         .with_snapshot_inbox(inbox, snapshot_dir.clone(), data_files, &node.runtime)
-        .map_err(|error| Error::DataDir {
+        .map_err(|error| data_dir::Error::Unusable {
             path: snapshot_dir,
             reason: format!("cannot be emptied: {error}"),
         })?;

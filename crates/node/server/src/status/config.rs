@@ -101,10 +101,10 @@ fn changed(shared: &Shared, change: &Map<String, Value>, persist: Persist) -> Re
     change_response(shared.node.config().change(change, persist))
 }
 
-fn change_response(outcome: crate::Result<()>) -> Response {
+fn change_response(outcome: node_config::Result<()>) -> Response {
     match outcome {
         Ok(()) => json_response(StatusCode::OK, &json!({})),
-        Err(Error::Config(problems)) => {
+        Err(Error::Invalid(problems)) => {
             let problems: Vec<Value> = problems
                 .iter()
                 .map(|problem| {
@@ -123,7 +123,7 @@ fn change_response(outcome: crate::Result<()>) -> Response {
 
             // A container's file is usually read-only.
             let advice = match error {
-                Error::WriteConfig { .. } => {
+                Error::Write { .. } => {
                     "; to change only the running server, use persist=false, or --no-persist in tikv-ctl"
                 }
                 _ => "",

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use encryption::MasterKeyChange;
-use node_config::Error;
 use serde_json::{Value, json};
 
 use super::{Node, error_response, json as json_response};
@@ -52,7 +51,7 @@ pub(super) async fn rotate(State(shared): Node) -> Response {
                 &json!({ "is-master-key-replaced": is_replaced }),
             )
         }
-        Ok(Err(error @ Error::Config(_))) => {
+        Ok(Err(error @ data_dir::Error::Config(node_config::Error::Invalid(_)))) => {
             error_response(StatusCode::BAD_REQUEST, error.to_string())
         }
         Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

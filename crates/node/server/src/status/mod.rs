@@ -31,9 +31,11 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use http_port::EventLoop;
-use node_config::{ConfigController, Error, Result};
+use node_config::ConfigController;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
 use security::{Gate, HttpAcceptor};
+
+use crate::{Error, Result};
 
 pub(crate) use self::node_state::NodeState;
 pub(crate) use self::readiness::Readiness;
@@ -134,12 +136,12 @@ impl StatusServer {
 
 /// Returns the limit on request bodies, which follows online changes.
 fn watch_body_limit(controller: &ConfigController) -> Arc<AtomicU64> {
-    let initial = controller.config().status_max_body_size();
+    let initial = controller.config().server.status_max_body_size;
     let limit = Arc::new(AtomicU64::new(initial.0));
 
     let shared_limit = limit.clone();
     controller.subscribe(&["server.status-max-body-size"], move |config| {
-        let size = config.status_max_body_size();
+        let size = config.server.status_max_body_size;
         shared_limit.store(size.0, Ordering::Relaxed);
     });
 

@@ -173,7 +173,13 @@ fn data_of_one_cluster_is_not_served_in_another() {
     let mut config = config(dir_a.path());
     config.pd.endpoints.clone_from(&other.addrs().pd);
     let error = NodeBuilder::new(config).start().err().unwrap();
-    assert!(matches!(error, Error::ClusterIdMismatch { .. }), "{error}");
+    assert!(
+        matches!(
+            error,
+            Error::DataDir(data_dir::Error::ClusterIdMismatch { .. })
+        ),
+        "{error}"
+    );
     stop(other);
 }
 

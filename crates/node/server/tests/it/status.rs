@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
 use online_config::ReadableSize;
-use server::config::{ExtraConfig, NodeConfig};
+use server::config::Config;
 use server::{Error, NodeBuilder};
 
 use crate::fixture::{config, get, http_get, start, stop};
@@ -174,15 +174,14 @@ fn status_of_body(addr: SocketAddr, length: usize) -> String {
 }
 
 #[test]
-fn extra_setting_is_set_by_the_program_changed_online_and_reloaded() {
+fn setting_is_set_by_the_program_changed_online_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tikv.toml");
     std::fs::write(&file, "").unwrap();
 
-    let mut extra = ExtraConfig::default();
-    extra.server.status_max_body_size = ReadableSize::kb(1);
-    let node = NodeBuilder::new(config(&dir.path().join("data")))
-        .extra_config(extra)
+    let mut config = config(&dir.path().join("data"));
+    config.server.status_max_body_size = ReadableSize::kb(1);
+    let node = NodeBuilder::new(config)
         .config_file(file.clone())
         .start()
         .unwrap();
@@ -206,8 +205,8 @@ fn extra_setting_is_set_by_the_program_changed_online_and_reloaded() {
         assert_eq!(shown["server"]["status-max-body-size"], "2KiB");
     }
 
-    let saved = NodeConfig::from_file(&file).unwrap().config;
-    assert_eq!(saved.extra.server.status_max_body_size, ReadableSize::kb(2));
+    let saved = Config::from_file(&file).unwrap().config;
+    assert_eq!(saved.server.status_max_body_size, ReadableSize::kb(2));
 
     // A change is validated.
     let (head, body) = post(addr, "/config", r#"{"server.status-max-body-size": "1B"}"#);
@@ -225,16 +224,14 @@ fn extra_setting_is_set_by_the_program_changed_online_and_reloaded() {
 }
 
 #[test]
-fn invalid_extra_setting_fails_the_startup() {
+fn invalid_setting_fails_the_startup() {
     let dir = tempfile::tempdir().unwrap();
-    let mut extra = ExtraConfig::default();
-    extra.server.status_max_body_size = ReadableSize::gb(1);
+    let mut config = config(dir.path());
+    config.server.status_max_body_size = ReadableSize::gb(1);
 
-    let started = NodeBuilder::new(config(dir.path()))
-        .extra_config(extra)
-        .start();
+    let started = NodeBuilder::new(config).start();
 
-    let Err(Error::Config(problems)) = started else {
+    let Err(Error::Config(node_config::Error::Invalid(problems))) = started else {
         panic!("the configuration was accepted");
     };
     assert_eq!(problems[0].key, "server.status-max-body-size");

@@ -54,7 +54,7 @@ fn append_truncates_conflicting_entries(log: &impl RaftLog) {
 
 fn compactions(log: &impl RaftLog) {
     write(log, [(1, Compact(5))]);
-    assert_eq!(log.regions(), []);
+    assert_eq!(log.regions(), [0_u64; 0]);
     write(log, [(1, Append(entries(1..10, 1))), (1, State(state(9)))]);
     write(log, [(1, Compact(4))]);
     write(log, [(1, Compact(2))]);
@@ -74,7 +74,7 @@ fn compactions(log: &impl RaftLog) {
 
 fn removals(log: &impl RaftLog) {
     write(log, [(7, Remove)]);
-    assert_eq!(log.regions(), []);
+    assert_eq!(log.regions(), [0_u64; 0]);
     write(log, [(7, Append(entries(1..9, 1))), (7, State(state(3)))]);
     write(log, [(300, State(state(1))), (6, Append(entries(4..5, 1)))]);
     assert_eq!(log.regions(), [6, 7, 300]);
@@ -139,7 +139,7 @@ fn a_batch_has_a_limit(log: &impl RaftLog) {
         matches!(rejected, Err(Error::TooLarge { .. })),
         "{rejected:?}"
     );
-    assert_eq!(log.regions(), []);
+    assert_eq!(log.regions(), [0_u64; 0]);
 }
 
 fn empty_content_is_written(log: &impl RaftLog) {
@@ -148,5 +148,5 @@ fn empty_content_is_written(log: &impl RaftLog) {
         log.write(batch([(1, Compact(3))]), durability).unwrap();
     }
     log.sync().unwrap();
-    assert_eq!(log.regions(), []);
+    assert_eq!(log.regions(), [0_u64; 0]);
 }

@@ -12,7 +12,7 @@ pub(super) fn run<L: RaftLog>(make: &impl Fn() -> L) {
 }
 
 fn nothing_is_there(log: &impl RaftLog) {
-    assert_eq!(log.regions(), []);
+    assert_eq!(log.regions(), [0_u64; 0]);
     assert_eq!(log.raft_state(1).unwrap(), None);
     assert_eq!(log.indexes(1), None);
     assert_eq!(log.entry(1, 1).unwrap(), None);

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use test_case::test_case;
+
 use super::*;
 
-fn loaded(text: &str) -> Loaded<Config> {
+fn loaded(text: &str) -> Loaded {
     Config::from_toml(text).unwrap()
 }
 
 fn rejected(text: &str) -> Vec<Problem> {
     match Config::from_toml(text) {
-        Err(Error::Config(problems)) => problems,
+        Err(Error::Invalid(problems)) => problems,
         other => panic!("accepted {text}: {other:?}"),
     }
 }
@@ -196,13 +198,10 @@ fn peer_port_needs_an_address_of_its_own_that_can_be_dialed() {
 }
 
 #[test]
-fn unsupported_encryption_and_engine_are_rejected() {
-    for text in [
-        "[security.encryption]\ndata-encryption-method = \"aes128-ctr\"\n",
-        "[storage]\nengine = \"partitioned-raft-kv\"\n",
-    ] {
-        assert_eq!(rejected(text).len(), 1, "{text}");
-    }
+fn unsupported_engine_is_rejected() {
+    let problems = rejected("[storage]\nengine = \"partitioned-raft-kv\"\n");
+    assert_eq!(problems.len(), 1, "{problems:?}");
+
     assert_eq!(
         loaded("[storage]\nengine = \"raft-kv\"\n").warnings,
         Vec::<String>::new()
@@ -238,4 +237,115 @@ fn toml_syntax_error_reports_its_line() {
         "{}",
         problems[0]
     );
+}
+
+#[test]
+fn every_online_key_exists() {
+    let values = Config::default().to_value().unwrap();
+
+    for key in Config::ONLINE_KEYS {
+        assert!(values.contains_key(*key), "{key}");
+    }
+}
+
+/// These sections have keys of their own, and those of a lower crate's struct.
+#[test]
+fn flattened_sections_survive_a_round_trip() {
+    let text = "[gc]\nbatch-keys = 7\nratio-threshold = -1\n\
+                [rocksdb]\nmax-open-files = 64\nscrub-interval = '1h'\n\
+                [rocksdb.writecf]\nbloom-filter-bits-per-key = 12";
+
+    let mut expected = Config::default();
+    expected.gc.collector.batch_keys = 7;
+    expected.gc.ratio_threshold = -1.0;
+    expected.rocksdb.engine.max_open_files = 64;
+    expected.rocksdb.engine.writecf.bloom_filter_bits_per_key = 12.0;
+    expected.rocksdb.scrub_interval = ReadableDuration::hours(1);
+
+    for text in [text, &expected.to_toml()] {
+        let Loaded { config, warnings } = loaded(text);
+        assert_eq!(config, expected);
+        assert_eq!(warnings, [""; 0]);
+    }
+
+    let problems = rejected("rocksdb.max-open-files = 'many'");
+    assert_eq!(problems[0].key, "rocksdb.max-open-files");
+}
+
+#[test]
+fn problems_of_several_sections_are_reported_together() {
+    let text = "storage.block-cache.capacity = '5B'\nserver.status-max-body-size = '5B'";
+    let problems = loaded(text).config.validate();
+
+    let keys = Vec::from_iter(problems.iter().map(|problem| problem.key.as_str()));
+    assert_eq!(
+        keys,
+        [
+            "server.status-max-body-size",
+            "storage.block-cache.capacity"
+        ]
+    );
+}
+
+#[test]
+fn master_keys_are_read_whole_and_survive_an_online_change() {
+    let text = "[security]\nredact-info-log = true\n\
+                [security.encryption]\ndata-encryption-method = 'aes128-ctr'\n\
+                previous-master-key = { type = 'program', command = ['kms', 'get'] }\n\
+                [security.encryption.master-key]\ntype = 'file'\npath = '/key'\n";
+
+    let Loaded {
+        mut config,
+        warnings,
+    } = Config::from_toml(text).unwrap();
+    assert_eq!((warnings, config.validate()), (vec![], vec![]));
+
+    let level = online_config::ConfigValue::String("debug".to_owned());
+    config
+        .update(&[("log.level".to_owned(), level)].into())
+        .unwrap();
+
+    let settings = config.security.encryption;
+    let path = "/key".into();
+    let command = vec!["kms".to_owned(), "get".to_owned()];
+    assert_eq!(
+        settings.master_key,
+        encryption::MasterKeyConfig::File { path }
+    );
+    assert_eq!(
+        settings.previous_master_key,
+        encryption::MasterKeyConfig::Program { command }
+    );
+}
+
+#[test]
+fn cipher_needs_a_master_key() {
+    let text = "security.encryption.data-encryption-method = 'aes128-ctr'";
+    let problems = Config::from_toml(text).unwrap().config.validate();
+
+    assert_eq!(problems[0].key, "security.encryption.master-key.type");
+}
+
+#[test_case("[securty]\nca-path = 'a'", "security.ca-path")]
+#[test_case("security.cert-allowed-cns = ['a']", "security.cert-allowed-cn")]
+#[test_case("backup.allowed_storage = ['a']", "backup.allowed-storage")]
+#[test_case(
+    "[encryption]\ndata-encryption-method = 'aes128-ctr'",
+    "security.encryption.data-encryption-method"
+)]
+fn near_miss_of_a_security_key_is_an_error(text: &str, meant: &str) {
+    let error = Config::from_toml(text).unwrap_err().to_string();
+
+    assert!(error.contains(&format!("did you mean {meant}?")), "{error}");
+}
+
+#[test_case("memory-usage-limit = '256MiB'" => 128; "floor")]
+#[test_case("memory-usage-limit = '2GiB'" => 256; "share of the limit")]
+#[test_case("memory-usage-limit = '64GiB'" => 512; "ceiling")]
+#[test_case("memory-usage-limit = '1GiB'\ncdc.sink-memory-quota = '600MiB'" => 600; "explicit")]
+fn quota_of_change_feeds_in_mib(text: &str) -> u64 {
+    let config = Config::from_toml(text).unwrap().config;
+    assert!(config.validate().is_empty());
+
+    config.effective().cdc.sink_memory_quota.0 >> 20
 }

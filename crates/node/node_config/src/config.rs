@@ -1,25 +1,23 @@
-//! [`Config`]: the base settings of a node, their defaults, validation and derived values.
-//!
-//! [`Config`] and its sections never gain a field. A new setting goes into
-//! [`ExtraConfig`](crate::ExtraConfig), and [`NodeConfig`](crate::NodeConfig) reads both from one
-//! file.
+//! [`Config`]: the settings of a node, their defaults, validation and derived values.
 
 use std::path::{Path, PathBuf};
 
 use online_config::{OnlineConfig, ReadableDuration, ReadableSize};
-use serde::{Deserialize, Serialize, Serializer};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupConfig, CoprocessorConfig, Error, ImportConfig, LoadSplitConfig, Loaded, LogConfig,
-    MemoryPlan, PdConfig, RaftEngineConfig, RaftstoreConfig, ReadPoolConfig, ResolvedTsConfig,
-    Result, SecurityConfig, ServerConfig, StorageConfig, load, memory, share, sizing, sys, tikv,
+    ApiConfig, BackupConfig, CdcConfig, CoprocessorConfig, Error, GcConfig, ImportConfig,
+    LoadSplitConfig, Loaded, LogBackupConfig, LogConfig, MemoryPlan, PdConfig, RaftEngineConfig,
+    RaftstoreConfig, ReadPoolConfig, ResolvedTsConfig, Result, RocksdbConfig, SecurityConfig,
+    ServerConfig, StorageConfig, load, memory, share, sys, tikv,
 };
 
 /// Upper bound of the bytes in a write request besides its keys and values.
 pub(crate) const MESSAGE_OVERHEAD: u64 = 1 << 20;
 
-/// The base settings of a node. [`NodeConfig`](crate::NodeConfig) has all of them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The settings of a node, as `tikv-server` reads them from its configuration file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Memory limit of the process. 0 means 75% of the memory of the machine (or cgroup); a
@@ -37,12 +35,14 @@ pub struct Config {
     pub log: LogConfig,
     /// Addresses and gRPC limits.
     pub server: ServerConfig,
+    /// The HTTP API for keys, transactions and watches.
+    pub api: ApiConfig,
     /// Data and transactions.
     pub storage: StorageConfig,
     /// Pessimistic transactions: lock waits and where locks are stored.
     pub pessimistic_txn: lock_manager::Config,
     /// Garbage collection of old MVCC versions.
-    pub gc: gc::Config,
+    pub gc: GcConfig,
     /// The read thread pool.
     pub readpool: ReadPoolConfig,
     /// Raft timing, threads, log GC and heartbeats to PD.
@@ -55,6 +55,10 @@ pub struct Config {
     pub split: LoadSplitConfig,
     /// The resolved timestamp, for stale reads.
     pub resolved_ts: ResolvedTsConfig,
+    /// The change feed, which TiCDC and watches read.
+    pub cdc: CdcConfig,
+    /// The continuous backup for restores to a point in time.
+    pub log_backup: LogBackupConfig,
     /// Backups and restores.
     pub backup: BackupConfig,
     /// Restores and imports by SST ingest.
@@ -64,14 +68,15 @@ pub struct Config {
     /// The first replication settings of a new cluster, for the embedded PD: `max-replicas`,
     /// `location-labels`, `isolation-level` and `strictly-match-label`. Write them as the section
     /// `[replication]`, as in PD's file. In an existing cluster, `pd-ctl config set` changes them.
+    #[schemars(with = "serde_json::Value")]
     pub replication: toml::Table,
     /// The first scheduling settings of a new cluster, such as `max-store-down-time`. Like
     /// `replication`, it is a section of PD's file.
+    #[schemars(with = "serde_json::Value")]
     pub schedule: toml::Table,
     /// RocksDB.
-    #[serde(serialize_with = "without_cache")]
-    pub rocksdb: engine_rocks::Config,
-    /// TLS and log redaction.
+    pub rocksdb: RocksdbConfig,
+    /// TLS, encryption at rest and log redaction.
     pub security: SecurityConfig,
 }
 
@@ -83,21 +88,24 @@ impl Default for Config {
             slow_log_file: String::new(),
             log: LogConfig::default(),
             server: ServerConfig::default(),
+            api: ApiConfig::default(),
             storage: StorageConfig::default(),
             pessimistic_txn: lock_manager::Config::default(),
-            gc: gc::Config::default(),
+            gc: GcConfig::default(),
             readpool: ReadPoolConfig::default(),
             raftstore: RaftstoreConfig::default(),
             raft_engine: RaftEngineConfig::default(),
             coprocessor: CoprocessorConfig::default(),
             split: LoadSplitConfig::default(),
             resolved_ts: ResolvedTsConfig::default(),
+            cdc: CdcConfig::default(),
+            log_backup: LogBackupConfig::default(),
             backup: BackupConfig::default(),
             import: ImportConfig::default(),
             pd: PdConfig::default(),
             replication: toml::Table::new(),
             schedule: toml::Table::new(),
-            rocksdb: sizing::underived_rocksdb(),
+            rocksdb: RocksdbConfig::default(),
             security: SecurityConfig::default(),
         }
     }
@@ -107,6 +115,8 @@ impl Default for Config {
 impl OnlineConfig for Config {
     const ONLINE_KEYS: &'static [&'static str] = &[
         "backup.num-threads",
+        "cdc.min-ts-interval",
+        "cdc.sink-memory-quota",
         "coprocessor.batch-split-limit",
         "coprocessor.region-max-keys",
         "coprocessor.region-max-size",
@@ -116,6 +126,10 @@ impl OnlineConfig for Config {
         "gc.enable-compaction-filter",
         "gc.max-write-bytes-per-sec",
         "gc.poll-interval",
+        "gc.ratio-threshold",
+        "log-backup.digest-interval",
+        "log-backup.file-size-limit",
+        "log-backup.max-flush-interval",
         "log.level",
         "pd.embedded.etcd.history-bytes",
         "pd.embedded.etcd.history-revisions",
@@ -143,8 +157,10 @@ impl OnlineConfig for Config {
         "server.concurrent-recv-snap-limit",
         "server.concurrent-send-snap-limit",
         "server.snap-io-max-bytes-per-sec",
+        "server.status-max-body-size",
         "slow-log-threshold",
         "split.byte-threshold",
+        "split.cpu-threshold",
         "split.qps-threshold",
         "storage.block-cache.capacity",
         "storage.flow-control.enable",
@@ -159,16 +175,6 @@ impl OnlineConfig for Config {
         "storage.memory-quota",
         "storage.scheduler-pending-write-threshold",
     ];
-}
-
-/// Omits the engine's own cache size: the only key for it is `storage.block-cache.capacity`.
-fn without_cache<S: Serializer>(
-    rocksdb: &engine_rocks::Config,
-    serializer: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    let mut table = toml::Table::try_from(rocksdb).map_err(serde::ser::Error::custom)?;
-    table.remove("block-cache-size");
-    table.serialize(serializer)
 }
 
 /// An invalid configuration value.
@@ -200,9 +206,12 @@ impl std::fmt::Display for Problem {
 }
 
 impl Config {
-    /// Parses a configuration from TOML text, on top of the defaults. The keys of
-    /// [`ExtraConfig`](crate::ExtraConfig) are unknown here and cause a warning:
-    /// [`NodeConfig::from_toml`](crate::NodeConfig::from_toml) reads them too.
+    /// Parses a configuration from TOML text, on top of the defaults.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Invalid`] with every value that does not parse. Ranges are left to
+    /// [`validate`](Self::validate).
     ///
     /// # Examples
     ///
@@ -216,21 +225,25 @@ impl Config {
     /// assert!(loaded.warnings.iter().any(|warning| warning.contains("no-such-key")));
     /// # Ok::<(), node_config::Error>(())
     /// ```
-    pub fn from_toml(text: &str) -> Result<Loaded<Config>> {
-        let mut loaded: Loaded<Config> = load::load(text).map_err(Error::Config)?;
-        loaded.config.reconcile(&mut loaded.warnings);
+    pub fn from_toml(text: &str) -> Result<Loaded> {
+        let mut loaded = load::load(text).map_err(Error::Invalid)?;
+
+        // Adjust the values that conflict, and warn about those that have no effect.
+        tikv::reconcile(&mut loaded.config, &mut loaded.warnings);
+        loaded
+            .config
+            .pd_settings(&mut loaded.warnings, &mut Vec::new());
+
         Ok(loaded)
     }
 
     /// Reads a configuration file.
-    pub fn from_file(path: &Path) -> Result<Loaded<Config>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Read`], or the errors of [`from_toml`](Self::from_toml).
+    pub fn from_file(path: &Path) -> Result<Loaded> {
         Config::from_toml(&load::read(path)?)
-    }
-
-    /// Adjusts the values of a file that conflict, and warns about those that have no effect.
-    pub(crate) fn reconcile(&mut self, warnings: &mut Vec<String>) {
-        tikv::reconcile(self, warnings);
-        self.pd_settings(warnings, &mut Vec::new());
     }
 
     /// Returns all invalid values; the list is empty if the configuration is valid.
@@ -248,12 +261,14 @@ impl Config {
     /// ```
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
+
         self.log.validate(&mut problems);
         self.server.validate(&mut problems);
+        self.api.validate(&self.storage, &mut problems);
         self.storage.validate(&mut problems);
         for (section, checked) in [
             ("pessimistic-txn", self.pessimistic_txn.validate()),
-            ("gc", self.gc.validate()),
+            ("gc", self.gc.collector.validate()),
         ] {
             let found = checked.err().unwrap_or_default();
             problems.extend(found.into_iter().map(|problem| Problem {
@@ -266,34 +281,45 @@ impl Config {
         self.raftstore.validate(&mut problems);
         self.raft_engine.validate(&mut problems);
         self.coprocessor.validate(&mut problems);
+        self.split.validate(&mut problems);
         self.resolved_ts.validate(&mut problems);
+        self.cdc.validate(&mut problems);
+        self.log_backup.validate(&mut problems);
         self.backup.validate(&mut problems);
         self.import.validate(&mut problems);
         self.pd.validate(&mut problems);
         self.pd_settings(&mut Vec::new(), &mut problems);
+        self.rocksdb.validate(&self.storage, &mut problems);
         self.security.validate(&mut problems);
         memory::validate(self, &mut problems);
-        let (server, storage) = (&self.server, &self.storage.storage);
-        let (message, bound) = (server.max_grpc_recv_msg_len, storage.max_write_size);
+
+        // The remaining rules concern keys of several sections.
+        let message = self.server.max_grpc_recv_msg_len;
+        let bound = self.storage.storage.max_write_size;
         if message.0 < bound.0.saturating_add(MESSAGE_OVERHEAD) {
             let allowed = format!("must be 1MiB above storage.max-write-size, which is {bound}");
             let key = "server.max-grpc-recv-msg-len";
             problems.push(Problem::new(key, &message.to_string(), allowed));
         }
+
         let slow = &self.slow_log_file;
         if !slow.is_empty() && *slow == self.log.file.filename {
             let allowed = "must differ from log.file.filename";
             problems.push(Problem::new("slow-log-file", slow, allowed));
         }
+
         let cache = self.storage.block_cache.capacity;
         if cache.0 != 0 && cache < ReadableSize::mb(1) {
             let allowed = "must be at least 1MiB, or 0";
             let key = "storage.block-cache.capacity";
             problems.push(Problem::new(key, &cache.to_string(), allowed));
         }
-        for problem in self.rocksdb.validate() {
-            problems.push(Problem::new("rocksdb", "(section)", problem));
+
+        if self.server.wait_for_init && self.pd.initial_cluster.is_empty() {
+            let allowed = "has no effect without `pd.initial-cluster`";
+            problems.push(Problem::new("server.wait-for-init", "true", allowed));
         }
+
         problems
     }
 
@@ -324,6 +350,11 @@ impl Config {
             wait_memory_limit: ReadableSize(plan.lock_waits),
             ..set.clone()
         }
+    }
+
+    /// Returns `[cdc]` with its derived values filled in.
+    pub fn effective_cdc(&self) -> CdcConfig {
+        self.cdc.effective(self.memory_plan().limit)
     }
 
     /// Returns the logger configuration.
@@ -404,16 +435,17 @@ impl Config {
         let plan = self.memory_plan();
         config.memory_usage_limit = ReadableSize(plan.limit);
         config.storage.block_cache.capacity = ReadableSize(plan.block_cache);
-        config.rocksdb = self.with_memtable_sizes(plan.write_buffers, self.store_capacity());
-        config.rocksdb.write_buffer_limit = ReadableSize(plan.write_buffers);
+        config.rocksdb.engine = self.with_memtable_sizes(plan.write_buffers, self.store_capacity());
+        config.rocksdb.engine.write_buffer_limit = ReadableSize(plan.write_buffers);
+        config.cdc = self.effective_cdc();
         config.pessimistic_txn = self.pessimistic_txn();
         config.storage.storage = self.storage();
         config.storage.storage.scheduler_worker_pool_size =
             self.storage.storage.scheduler_threads(sys::cpu_count());
         config.readpool.unified.max_thread_count = self.readpool.threads();
         (
-            config.rocksdb.max_background_jobs,
-            config.rocksdb.max_open_files,
+            config.rocksdb.engine.max_background_jobs,
+            config.rocksdb.engine.max_open_files,
         ) = self.rocksdb_limits(sys::cpu_count(), sys::open_file_limit());
         let (shards, pools) = self.raft_threads(sys::cpu_count());
         let raftstore = &mut config.raftstore;
@@ -430,10 +462,10 @@ impl Config {
         config
     }
 
-    /// Serializes the configuration as TOML.
+    /// Serializes the configuration as TOML, with its keys in alphabetical order.
     pub fn to_toml(&self) -> String {
         // Every field is a string, a number, a boolean or a table of these.
-        toml::to_string(self).unwrap_or_default()
+        toml::Table::try_from(self).unwrap_or_default().to_string()
     }
 }
 
