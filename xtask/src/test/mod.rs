@@ -105,6 +105,7 @@ fn run(
 
     let runner = Runner {
         machine: &machine,
+        scratch: &scratch.directory,
         variables,
         limit: selection.limit(),
     };

@@ -1,5 +1,6 @@
 //! Divides the selected tests into jobs, each of which is one process.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
@@ -21,7 +22,8 @@ const FAIL_POINT_TESTS: &str = "failpoints::";
 const SLOW_DOCTESTS: [&str; 4] = ["node_config", "raftkv", "server", "storage"];
 
 /// The examples that check their own results, each with its crate.
-const EXAMPLES: [&str; 3] = [
+const EXAMPLES: [&str; 4] = [
+    "embedded first_database",
     "engine_rocks engine_alone",
     "server two_nodes",
     "storage embedded_transactions",
@@ -200,19 +202,19 @@ impl Job<'_> {
         }
     }
 
-    pub(super) fn command(&self, machine: &Machine) -> Command {
+    /// An example may write to its current directory, so it runs in `scratch`.
+    pub(super) fn command(&self, machine: &Machine, scratch: &Path) -> Command {
         const SERIALLY: [&str; 2] = ["--test-threads", "1"];
 
-        let start = |program: &Program| {
-            let mut command = machine.command(&program.executable);
-            command.current_dir(&program.directory);
-            command
-        };
-
         match &self.work {
-            Work::Example(program) => start(program),
+            Work::Example(program) => {
+                let mut command = machine.command(&program.executable);
+                command.current_dir(scratch);
+                command
+            }
             Work::Tests(program, tests) => {
-                let mut command = start(program);
+                let mut command = machine.command(&program.executable);
+                command.current_dir(&program.directory);
                 command.args(SERIALLY).arg("--exact").args(tests);
                 command
             }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -27,6 +27,8 @@ const LOG_NAME_CHARS: usize = 200;
 
 pub(super) struct Runner<'a> {
     pub(super) machine: &'a Machine,
+    /// The directory for the data of the tests.
+    pub(super) scratch: &'a Path,
     /// Added to the environment of each job.
     pub(super) variables: Vec<(&'static str, OsString)>,
     /// A test that takes longer counts as hung.
@@ -75,7 +77,7 @@ impl Runner<'_> {
     }
 
     fn run(&self, job: &Job<'_>) -> anyhow::Result<Outcome> {
-        let mut command = job.command(self.machine);
+        let mut command = job.command(self.machine, self.scratch);
 
         // With an inherited `BLESS`, every golden test would pass.
         command.env_remove(BLESS_VARIABLE);

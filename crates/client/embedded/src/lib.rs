@@ -29,8 +29,3 @@ pub use scan::{Pair, Pairs};
 pub use snapshot::Snapshot;
 pub use transaction::{Transaction, TransactionOptions};
 pub use txn_types::TimeStamp;
-
-/// Makes the program on the manual's page about embedding a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../../../../docs/programs/embedding.md")]
-mod embedding_page {}

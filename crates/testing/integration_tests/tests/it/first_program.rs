@@ -1,22 +1,42 @@
-//! Checks that the programs in the top-level README and in `docs/programs/rust-client.md` match
-//! the examples, and runs the examples.
+//! The Rust programs that the manual shows or links: each page must match its example, and the
+//! example must run. That is the whole check of the Rust API's compatibility.
+//!
+//! `cargo xtask test` itself runs the examples that need no cluster.
 
-use std::process::Command;
+pub(crate) mod fragments;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use test_cluster::{TikvServer, binaries};
+
+use crate::bulk::store::files_below;
 
 const README: &str = include_str!("../../../../../README.md");
 const PROGRAMS: &str = include_str!("../../../../../docs/programs/clients.md");
 const RUST_CLIENT: &str = include_str!("../../../../../docs/programs/rust-client.md");
 const OPTIMISTIC: &str = include_str!("../../examples/first_program.rs");
 const PESSIMISTIC: &str = include_str!("../../examples/pessimistic_program.rs");
+const EMBEDDED: &str = include_str!("../../../../client/embedded/examples/first_database.rs");
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+}
+
+fn read(page: impl AsRef<Path>) -> String {
+    fs::read_to_string(root().join(page)).unwrap()
+}
+
+/// Returns the first fenced block of one language.
+fn first_block<'a>(page: &'a str, language: &str) -> &'a str {
+    let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
+
+    rest.split_once("```").unwrap().0
+}
 
 fn assert_shown(page: &str, example: &str) {
-    let shown = page
-        .split("```rust\n")
-        .nth(1)
-        .and_then(|rest| rest.split("```").next())
-        .expect("a program on the page");
+    let shown = first_block(page, "rust");
     let begin = example
         .find("use client")
         .expect("the program's first line");
@@ -29,6 +49,28 @@ fn assert_shown(page: &str, example: &str) {
 fn pages_and_examples_agree() {
     assert_shown(README, OPTIMISTIC);
     assert_shown(RUST_CLIENT, PESSIMISTIC);
+
+    let embedding = read("docs/programs/embedding.md");
+    assert!(EMBEDDED.ends_with(first_block(&embedding, "rust")));
+}
+
+#[test]
+fn manual_has_no_rust_block_without_a_test() {
+    let mut pages = vec![root().join("README.md")];
+    for folder in ["start", "operate", "programs", "reference"] {
+        pages.extend(files_below(&root().join("docs").join(folder)));
+    }
+    pages.retain(|path| path.extension() == Some("md".as_ref()));
+
+    let mut page_of_each_block = Vec::new();
+    for page in &pages {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        page_of_each_block.extend(read(page).matches("```rust").map(|_| name));
+    }
+    page_of_each_block.sort_unstable();
+
+    let tested = ["README.md", "embedding.md", "rust-client.md", "security.md"];
+    assert_eq!(page_of_each_block, tested);
 }
 
 #[test]
@@ -74,6 +116,16 @@ async fn example_programs_run() {
     server.stop().await.unwrap();
 }
 
+/// Runs `cargo xtask example`, which must succeed.
+fn build_and_run(example: &str, server: &TikvServer) -> Output {
+    let mut xtask = binaries::xtask().unwrap();
+    xtask.args(["example", example, &server.pd_endpoints()[0]]);
+
+    let output = xtask.output().unwrap();
+    assert!(output.status.success(), "{example}: {output:?}");
+    output
+}
+
 #[tokio::test]
 async fn command_of_the_readme_builds_and_runs_the_program() {
     let mut server = TikvServer::start().await.unwrap();
@@ -82,13 +134,19 @@ async fn command_of_the_readme_builds_and_runs_the_program() {
         .find_map(|line| line.strip_prefix("cargo xtask example "))
         .unwrap();
 
-    let output = binaries::xtask()
-        .unwrap()
-        .args(["example", name, &server.pd_endpoints()[0]])
-        .output()
-        .unwrap();
-    server.stop().await.unwrap();
-
-    assert!(output.status.success(), "{output:?}");
+    let output = build_and_run(name, &server);
     assert!(output.stdout.ends_with(b"alice has 90\n"), "{output:?}");
+
+    server.stop().await.unwrap();
+}
+
+/// Each of them checks its own result.
+#[tokio::test]
+async fn linked_examples_of_the_client_run() {
+    let mut server = TikvServer::start().await.unwrap();
+
+    for name in ["bank_transfer", "queue", "secondary_index"] {
+        build_and_run(name, &server);
+    }
+    server.stop().await.unwrap();
 }

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::clients;
 use crate::failures::{eventually, text};
+use crate::first_program::fragments::connect_with_tls;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/security.md");
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -167,6 +168,12 @@ async fn the_documented_commands_work() {
     clients::write(&transactional, &[("txn", "2")]).await;
     let value = clients::read(&transactional, "txn").await;
     assert_eq!(value.as_deref(), Some("2"));
+
+    let certs = site.dir.path().join("certs");
+    let program = connect_with_tls(&server.pd_endpoints()[0], &certs).await;
+    let program = program.unwrap();
+    assert_eq!(program.get("txn").await.unwrap(), Some(b"2".to_vec()));
+    program.close().await;
 
     let anonymous = site.anonymous();
     let status = server.status_address();
