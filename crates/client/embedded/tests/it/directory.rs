@@ -217,11 +217,11 @@ fn invalid_setting_creates_no_directory() {
     assert!(!path.exists());
 }
 
-#[test]
-fn format_1_opens_with_all_its_data() {
+#[test_case(include_bytes!("../../testdata/format-1.tar.gz"), 1000; "first version")]
+#[test_case(include_bytes!("../../testdata/format-1-of-0.1.4.tar.gz"), 40_000; "release 0.1.4")]
+fn format_1_opens_with_all_its_data(sample: &[u8], long_value_bytes: usize) {
     let directory = tempdir().unwrap();
-    let sample = include_bytes!("../../testdata/format-1.tar.gz");
-    let mut archive = tar::Archive::new(GzDecoder::new(sample.as_slice()));
+    let mut archive = tar::Archive::new(GzDecoder::new(sample));
     archive.unpack(&directory).unwrap();
 
     let db = Db::open(&directory).unwrap();
@@ -231,7 +231,7 @@ fn format_1_opens_with_all_its_data() {
     let pairs: Vec<Pair> = block_on(snapshot.scan(..).try_collect()).unwrap();
 
     let expected = [
-        (b"long".to_vec(), vec![b'x'; 1000]),
+        (b"long".to_vec(), vec![b'x'; long_value_bytes]),
         (b"new".to_vec(), b"3".to_vec()),
         (b"overwritten".to_vec(), b"2".to_vec()),
     ];

@@ -1,10 +1,13 @@
 //! Data directories written by earlier versions: the current server opens copies of them and
 //! returns the same response to every read. They are in `testdata`, one directory per on-disk
-//! format.
+//! format. The submodules also open backups, log backups, the records of the HTTP API and a fenced
+//! PD.
 
 mod backup;
 mod cluster;
 mod encrypted;
+mod fence;
+mod records;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -65,7 +68,12 @@ const STANDALONE_ARCHIVES: [&str; 7] = [
 const FORMAT_2_CLUSTER: &str = "data-format-2/cluster.tar.gz";
 const FORMAT_3_CLUSTER: &str = "data-format-3/cluster.tar.gz";
 const FORMAT_4_ENCRYPTED: &str = "data-format-4/encrypted.tar.gz";
-const BACKUP_CHAIN: &str = "backups/encrypted-chain.tar.gz";
+const FORMAT_4_OF_0_1_4: &str = "data-format-4/encrypted-0.1.4.tar.gz";
+const BACKUP_FORMAT_1: &str = "backups/encrypted-chain.tar.gz";
+const BACKUP_FORMAT_2: &str = "backups/format-2-chain.tar.gz";
+const LOG_FORMAT_2: &str = "backups/log-format-2.tar.gz";
+const HTTP_RECORDS: &str = "http-api/records.tar.gz";
+const FENCED_PD: &str = "pd/fenced.tar.gz";
 
 /// Keeps old versions and abandoned locks whatever the current date is, and persists pessimistic
 /// locks.
@@ -298,6 +306,11 @@ fn extract(archive: &str) -> TempDir {
     home
 }
 
+/// Returns the `manifest.json` of an unpacked archive.
+fn manifest_of(home: &Path) -> Value {
+    serde_json::from_slice(&fs::read(home.join("manifest.json")).unwrap()).unwrap()
+}
+
 /// Unpacks the archive of a data directory and reads its manifest.
 fn unpack(archive: &str) -> (TempDir, Manifest) {
     let home = extract(archive);
@@ -318,7 +331,12 @@ fn testdata_has_exactly_the_listed_archives() {
         FORMAT_2_CLUSTER,
         FORMAT_3_CLUSTER,
         FORMAT_4_ENCRYPTED,
-        BACKUP_CHAIN,
+        FORMAT_4_OF_0_1_4,
+        BACKUP_FORMAT_1,
+        BACKUP_FORMAT_2,
+        LOG_FORMAT_2,
+        HTTP_RECORDS,
+        FENCED_PD,
     ]);
     let listed: BTreeSet<PathBuf> = listed.map(|archive| testdata().join(archive)).collect();
     assert_eq!(found, listed);

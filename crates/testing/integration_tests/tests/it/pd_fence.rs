@@ -19,7 +19,7 @@ async fn send(pd: &PdServer, method: &str, path: &str, body: &Value) -> Response
 }
 
 /// Sends a request for the fence to the leader, and returns its status code.
-async fn change_fence(pds: &[PdServer], method: &str, token: u64) -> u16 {
+pub(crate) async fn change_fence(pds: &[PdServer], method: &str, token: u64) -> u16 {
     let mut wait = Wait::up_to(Duration::from_mins(1));
 
     loop {

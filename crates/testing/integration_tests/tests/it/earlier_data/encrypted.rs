@@ -1,21 +1,14 @@
 //! Opens an encrypted directory of an earlier version, and restores its backup and its log backup.
 
-use std::fs;
-use std::path::Path;
-
 use serde_json::Value;
 use test_case::test_case;
 use test_cluster::{TikvServer, get};
 
-use super::{FORMAT_4_ENCRYPTED, extract};
+use super::{FORMAT_4_ENCRYPTED, FORMAT_4_OF_0_1_4, extract, manifest_of};
 use crate::failures::{ctl, text};
 
-/// The writer of the archive has used the keys `k000` to `k119`.
+/// The writers of the archives have used the keys `k000` to `k119`.
 const KEYS: usize = 120;
-
-fn manifest(home: &Path) -> Value {
-    serde_json::from_slice(&fs::read(home.join("manifest.json")).unwrap()).unwrap()
-}
 
 async fn assert_has_values(server: &TikvServer, expected_digests: &Value) {
     let mut digests = serde_json::Map::new();
@@ -35,10 +28,12 @@ async fn assert_has_values(server: &TikvServer, expected_digests: &Value) {
     assert_eq!(&Value::Object(digests), expected_digests);
 }
 
+#[test_case(FORMAT_4_ENCRYPTED)]
+#[test_case(FORMAT_4_OF_0_1_4)]
 #[tokio::test]
-async fn directory_with_a_blob_file_opens() {
-    let home = extract(FORMAT_4_ENCRYPTED);
-    let manifest = manifest(home.path());
+async fn directory_with_a_blob_file_opens(archive: &str) {
+    let home = extract(archive);
+    let manifest = manifest_of(home.path());
     let config = format!(
         "[security.encryption]\n\
          data-encryption-method = \"aes256-ctr\"\n\
@@ -60,7 +55,7 @@ async fn directory_with_a_blob_file_opens() {
 #[tokio::test]
 async fn restores(source: &str) {
     let unpacked = extract(FORMAT_4_ENCRYPTED);
-    let manifest = manifest(unpacked.path());
+    let manifest = manifest_of(unpacked.path());
     let server = TikvServer::builder().with_api().start().await.unwrap();
 
     let dir = unpacked.path().display();

@@ -24,7 +24,7 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The API of one server.
 #[derive(Clone, Copy)]
-struct Api(SocketAddr);
+pub(crate) struct Api(pub(crate) SocketAddr);
 
 /// Starts one server with the API, and with more of a configuration file.
 async fn start(config: &str) -> (TikvServer, Api) {
@@ -50,7 +50,7 @@ fn json_of(response: &Response) -> Value {
 
 /// Returns the body of a response that must have the status 200.
 #[track_caller]
-fn success(response: &Response) -> Value {
+pub(crate) fn success(response: &Response) -> Value {
     assert_eq!(response.status, 200, "{}", response.body);
     json_of(response)
 }
@@ -67,7 +67,7 @@ fn assert_fails(response: &Response, status: u16, code: &str) {
     assert_eq!(failure(response), expected, "{}", response.body);
 }
 
-fn timestamp_of(document: &Value) -> u64 {
+pub(crate) fn timestamp_of(document: &Value) -> u64 {
     document["timestamp"].as_str().unwrap().parse().unwrap()
 }
 
@@ -83,12 +83,12 @@ fn ctl(server: &TikvServer, words: &str) -> String {
 
 impl Api {
     /// `line` is a method and a path, such as `GET /v1/kv`.
-    async fn send(self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
+    pub(crate) async fn send(self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
         let (method, path) = line.split_once(' ').unwrap();
         request(self.0, method, path, headers, body).await.unwrap()
     }
 
-    async fn get(self, path: &str) -> Response {
+    pub(crate) async fn get(self, path: &str) -> Response {
         self.send(&format!("GET {path}"), &[], b"").await
     }
 
@@ -103,7 +103,7 @@ impl Api {
         self.put(&format!("{key}?ttl={ttl_secs}"), "expiring").await
     }
 
-    async fn until_absent(self, key: &str) {
+    pub(crate) async fn until_absent(self, key: &str) {
         let mut wait = Wait::up_to(EXPIRY_TIMEOUT);
 
         while self.get(&format!("/v1/kv/{key}")).await.status != 404 {
@@ -112,7 +112,7 @@ impl Api {
     }
 
     /// Returns when all deadlines within this many seconds have been reviewed.
-    async fn outlive(self, ttl_secs: u64) {
+    pub(crate) async fn outlive(self, ttl_secs: u64) {
         // The second key is in a later sweep than all that were due with the first.
         for ttl_secs in [ttl_secs, 1] {
             self.put_with_ttl("marker", ttl_secs).await;
