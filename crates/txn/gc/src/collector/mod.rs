@@ -175,7 +175,8 @@ impl<E: KvEngine> Collector<E> {
         engine: E,
         safe_point: SafePoint,
         settings: Settings,
-        (region, data): (u64, &[Data]),
+        region: u64,
+        data: &[Data],
         runtime: &Runtime,
     ) -> Self {
         let mut collector = Collector {
