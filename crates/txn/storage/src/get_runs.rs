@@ -134,7 +134,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// # store.put(b"a", b"1", 20)?;
     /// use std::sync::mpsc;
     /// use std::task::{Context, Poll};
-    /// use storage::{GetCommand, Readiness, RunConsumer, ValueEntry};
+    /// use mvcc::ValueEntry;
+    /// use storage::{GetCommand, Readiness, RunConsumer};
     /// use txn_types::{Key, TimeStamp};
     ///
     /// struct Forwarder(mpsc::Sender<storage::Result<Option<ValueEntry>>>);
