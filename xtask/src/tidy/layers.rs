@@ -60,7 +60,6 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("test_tools", "simulation"),
     ("test_tools", "integration_tests"),
     ("client_tests", "simulation"),
-    ("integration_tests", "chaos"),
     ("test_tools", "test_cluster"),
     ("test_cluster", "chaos"),
     ("test_cluster", "tidb_tests"),

@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
-use integration_tests::history::{Bank, Transfer};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use test_tools::Outcome;
+use test_tools::bank::{Bank, Transfer};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions, Value};
 use tokio::time::timeout;
 
-use crate::commit::{LockCleaner, Outcome, commit};
+use crate::commit::LockCleaner;
+use crate::commit::commit;
 
 const ACCOUNTS: usize = 12;
 const OPENING_BALANCE: i64 = 1_000;
@@ -93,11 +95,7 @@ impl Accounts {
         }
         self.bank.lock().begin(&receipt, transfer);
         let outcome = commit(transaction, cleaner).await?;
-        match outcome {
-            Outcome::Done => self.bank.lock().acknowledge(&receipt),
-            Outcome::Rejected => self.bank.lock().reject(&receipt),
-            Outcome::Abandoned => {}
-        }
+        self.bank.lock().end(&receipt, outcome);
         Ok(outcome)
     }
 
@@ -133,9 +131,11 @@ impl Accounts {
         let mut snapshot = client.begin_with_options(options()).await?;
         let balances = self.balances(&mut snapshot).await?;
         snapshot.rollback().await?;
-        let sum: i64 = balances.iter().sum();
-        let violation = sum != OPENING_BALANCE * ACCOUNTS as i64;
-        Ok(violation.then(|| format!("round {}: the balances are {balances:?}", self.round)))
+
+        let checked = self.bank.lock().check_total(&balances);
+        Ok(checked
+            .err()
+            .map(|violation| format!("round {}: {violation}", self.round)))
     }
 
     async fn balances(&self, snapshot: &mut Transaction) -> tikv_client::Result<Vec<i64>> {

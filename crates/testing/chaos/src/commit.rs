@@ -16,18 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use prometheus::process_collector::ProcessCollector;
+use test_tools::Outcome;
 use tikv_client::{Error, Timestamp, TimestampExt as _, Transaction, TransactionClient};
-
-/// The outcome of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The transaction is committed.
-    Done,
-    /// The transaction was rejected and will never commit.
-    Rejected,
-    /// The commit was dropped midway. The next transaction that meets its locks resolves them.
-    Abandoned,
-}
 
 /// Resolves the locks of transactions that may still be running.
 #[derive(Debug, Default)]
@@ -50,7 +40,8 @@ impl LockCleaner {
 }
 
 /// Commits, but abandons the commit once `cleaner` covers the transaction, or if a region lookup
-/// fails meanwhile in any client of this process: all clients share the counter.
+/// fails meanwhile in any client of this process: all clients share the counter. The outcome of
+/// an abandoned commit is unknown, and the next transaction that meets its locks resolves them.
 pub(crate) async fn commit(
     mut transaction: Transaction,
     cleaner: &LockCleaner,
@@ -59,11 +50,11 @@ pub(crate) async fn commit(
     let (before, start_ts) = (failed_lookups(), transaction.start_timestamp().version());
     let may_tear = || failed_lookups() > before || cleaner.until.load(Ordering::SeqCst) >= start_ts;
     match unless(may_tear, transaction.commit()).await {
-        None => Ok(Outcome::Abandoned),
-        Some(Ok(_)) => Ok(Outcome::Done),
+        None => Ok(Outcome::Unknown),
+        Some(Ok(_)) => Ok(Outcome::Committed),
         Some(Err(error)) if is_conflict(&error) => {
             let _ = transaction.rollback().await;
-            Ok(Outcome::Rejected)
+            Ok(Outcome::Failed)
         }
         Some(Err(error)) => Err(error),
     }
@@ -208,7 +199,7 @@ mod tests {
 
         pd.kill().unwrap();
         let outcome = commit(guarded, &LockCleaner::default()).await;
-        assert_eq!(outcome.unwrap(), Outcome::Abandoned);
+        assert_eq!(outcome.unwrap(), Outcome::Unknown);
         // PD comes back between prewrite and commit.
         let mut plain = pin!(plain.commit());
         until_sent("kv_prewrite", &mut plain).await;
@@ -272,7 +263,7 @@ mod tests {
             let now = client.current_timestamp().await.unwrap();
             cleaner.clean(&client, &now).await.unwrap();
             let outcome = commit(guarded, &cleaner).await;
-            assert_eq!(outcome.unwrap(), Outcome::Abandoned);
+            assert_eq!(outcome.unwrap(), Outcome::Unknown);
             assert_eq!(present(&client, &["b", "y"]).await, [false, false]);
         });
     }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use integration_tests::history::Timestamps;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
+use test_tools::timestamps::Timestamps;
 use tokio::time::{Instant, interval};
 
 mod accounts;
@@ -28,7 +28,6 @@ mod imports;
 mod ledger;
 mod links;
 mod lists;
-mod logical_clock;
 mod merges;
 mod operator;
 mod page_cache;

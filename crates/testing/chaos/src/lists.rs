@@ -1,17 +1,15 @@
 //! The list-append workload: each transaction reads lists and appends its own number to some. The
 //! history must be free of anomalies.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use test_tools::lists;
-use test_tools::lists::{History, anomaly};
+use test_tools::Outcome;
+use test_tools::lists::History;
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
-use crate::commit::{LockCleaner, Outcome, commit};
-use crate::logical_clock::LogicalClock;
+use crate::commit::LockCleaner;
+use crate::commit::commit;
 
 const LISTS: usize = 4;
 
@@ -19,7 +17,6 @@ const LISTS: usize = 4;
 pub(crate) struct Lists {
     round: u32,
     history: Mutex<History>,
-    clock: LogicalClock,
 }
 
 fn numbers(value: Option<Vec<u8>>) -> Vec<u64> {
@@ -39,7 +36,6 @@ impl Lists {
         Lists {
             round,
             history: Mutex::default(),
-            clock: LogicalClock::default(),
         }
     }
 
@@ -55,13 +51,7 @@ impl Lists {
         cleaner: &LockCleaner,
         rng: &mut StdRng,
     ) -> tikv_client::Result<Outcome> {
-        let began = self.clock.next();
-        let number = {
-            let mut history = self.history.lock();
-            let number = history.len() as u64 + 1;
-            history.entry(number).or_default().began = began;
-            number
-        };
+        let number = self.history.lock().begin();
         let locked = rng.random_bool(0.5);
         let options = match locked {
             true => TransactionOptions::new_pessimistic(),
@@ -69,27 +59,29 @@ impl Lists {
         };
         let options = options.drop_check(CheckLevel::None);
         let mut transaction = client.begin_with_options(options).await?;
+
         let prepared = self.prepare(&mut transaction, number, locked, rng).await;
         if let Err(error) = prepared {
+            self.end(number, locked, Outcome::Failed);
+
             // Otherwise its locks block other transactions until they expire.
             let _ = transaction.rollback().await;
             return Err(error);
         }
+
         let outcome = commit(transaction, cleaner).await;
-        let now = self.clock.next();
-        let mut history = self.history.lock();
-        let noted = history.entry(number).or_default();
-        noted.ended = Some(now);
-        noted.fate = match outcome {
-            Ok(Outcome::Done) => lists::Outcome::Committed,
-            Ok(Outcome::Rejected) => lists::Outcome::Failed,
-            Ok(Outcome::Abandoned) | Err(_) => lists::Outcome::Unknown,
-        };
-        if locked && noted.fate != lists::Outcome::Committed {
-            // A pessimistic transaction that did not commit read each list at a different time.
-            noted.reads.clear();
-        }
+        let known = outcome.as_ref().copied().unwrap_or(Outcome::Unknown);
+        self.end(number, locked, known);
         outcome
+    }
+
+    fn end(&self, number: u64, locked: bool, outcome: Outcome) {
+        let mut history = self.history.lock();
+        history.end(number, outcome);
+
+        if locked && outcome != Outcome::Committed {
+            history.forget_reads(number);
+        }
     }
 
     /// Runs the transaction up to the commit, and records its reads and appends in the history.
@@ -100,7 +92,6 @@ impl Lists {
         locked: bool,
         rng: &mut StdRng,
     ) -> tikv_client::Result<()> {
-        let (mut reads, mut appends) = (BTreeMap::new(), BTreeSet::new());
         for which in 0..LISTS {
             if rng.random_bool(0.5) {
                 continue;
@@ -111,16 +102,13 @@ impl Lists {
                 false => transaction.get(key.clone()).await?,
             };
             let mut list = numbers(found);
-            reads.insert(which, list.clone());
+            self.history.lock().read(number, which, list.clone());
             if locked || rng.random_bool(0.5) {
                 list.push(number);
                 transaction.put(key, text(&list)).await?;
-                appends.insert(which);
+                self.history.lock().append(number, which);
             }
         }
-        let mut history = self.history.lock();
-        let noted = history.entry(number).or_default();
-        (noted.reads, noted.appends) = (reads, appends);
         Ok(())
     }
 
@@ -136,6 +124,6 @@ impl Lists {
             lists.push(numbers(snapshot.get(self.key(which)).await?));
         }
         snapshot.rollback().await?;
-        Ok(anomaly(&self.history.lock(), &lists))
+        Ok(self.history.lock().anomaly(&lists))
     }
 }

@@ -3,10 +3,9 @@
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use test_tools::LogicalClock;
 use test_tools::registers::Register;
 use tikv_client::RawClient;
-
-use crate::logical_clock::LogicalClock;
 
 const KEYS: [&str; 6] = ["b", "e", "j", "n", "r", "v"];
 

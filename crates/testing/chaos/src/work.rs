@@ -7,16 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use integration_tests::history::Timestamps;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use test_tools::Outcome;
+use test_tools::timestamps::Timestamps;
 use tikv_client::{Config, RawClient, TimestampExt as _, TransactionClient};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::accounts::Accounts;
-use crate::commit::{LockCleaner, Outcome};
+use crate::commit::LockCleaner;
 use crate::lists::Lists;
 use crate::registers::Registers;
 
@@ -310,9 +311,9 @@ impl Workload {
             };
             failures = 0;
             match outcome {
-                Outcome::Done => counted.count.done += 1,
-                Outcome::Rejected => counted.count.rejected += 1,
-                Outcome::Abandoned => counted.count.abandoned += 1,
+                Outcome::Committed => counted.count.done += 1,
+                Outcome::Failed => counted.count.rejected += 1,
+                Outcome::Unknown => counted.count.abandoned += 1,
             }
             counted.count.longest_stall = counted.count.longest_stall.max(counted.last.elapsed());
             counted.last = Instant::now();
@@ -343,7 +344,7 @@ impl Workload {
         if violation.is_some() {
             *self.violation.lock() = violation;
         }
-        Ok(Outcome::Done)
+        Ok(Outcome::Committed)
     }
 
     /// Returns the violation that a client has observed, if any.

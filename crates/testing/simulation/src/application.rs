@@ -20,11 +20,12 @@ use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use kvproto::kvrpcpb::LockInfo;
 use parking_lot::Mutex;
 use pd_client::RegionWithLeader;
+use test_tools::Outcome;
 use txn_types::TimeStamp;
 
 use crate::cluster::Cluster;
 use crate::pd_cluster::{Route, TsGuard};
-use crate::transactions::{TTL_MS, TxnOutcome};
+use crate::transactions::TTL_MS;
 use crate::{feeds, flashback};
 
 /// Shorter than many faults, so that commits end in doubt.
@@ -96,7 +97,7 @@ impl Application {
     }
 
     /// Commits, or sometimes drops the future of the commit. Returns what the client has reported.
-    pub(crate) async fn commit(&self, transaction: Transaction) -> TxnOutcome {
+    pub(crate) async fn commit(&self, transaction: Transaction) -> Outcome {
         let cluster = &self.cluster;
         let timeout = match cluster.rng.chance(1, 10) {
             true => Duration::from_micros(cluster.rng.below(5_000)),
@@ -105,13 +106,13 @@ impl Application {
 
         let commit = Box::pin(transaction.commit());
         let (event, outcome) = match cluster.runtime.timer.timeout(timeout, commit).await {
-            Ok(Ok(_)) => ("application committed", TxnOutcome::Committed),
-            Ok(Err(Error::Undetermined(_))) => ("application in doubt", TxnOutcome::Unknown),
+            Ok(Ok(_)) => ("application committed", Outcome::Committed),
+            Ok(Err(Error::Undetermined(_))) => ("application in doubt", Outcome::Unknown),
             Ok(Err(error)) => {
                 self.on_failure(&error);
-                ("application failed to commit", TxnOutcome::Failed)
+                ("application failed to commit", Outcome::Failed)
             }
-            Err(_) => ("application dropped a commit", TxnOutcome::Unknown),
+            Err(_) => ("application dropped a commit", Outcome::Unknown),
         };
 
         cluster.count(event);

@@ -4,23 +4,33 @@
 //! Accounts and receipts are spread over all regions. A client may crash in the middle of a commit;
 //! other clients resolve its locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::client::{Error, TransactionOptions};
 use parking_lot::Mutex;
 use runtime::Rng;
+use test_tools::Outcome;
+use test_tools::bank::Transfer;
 use txn_types::TimeStamp;
 
 use crate::application::Application;
 use crate::client::Client;
-use crate::transactions::TxnOutcome;
 
 const ACCOUNTS: u64 = 8;
 const OPENING_BALANCE: u64 = 100;
 
-#[derive(Default)]
 pub(crate) struct Bank {
-    receipts: Mutex<BTreeMap<Vec<u8>, TxnOutcome>>,
+    model: Mutex<test_tools::bank::Bank>,
+}
+
+impl Default for Bank {
+    fn default() -> Bank {
+        let model = test_tools::bank::Bank::new(ACCOUNTS as usize, OPENING_BALANCE as i64);
+
+        Bank {
+            model: Mutex::new(model),
+        }
+    }
 }
 
 /// Returns the key prefix of an account. Two accounts share each prefix, and so almost always a
@@ -41,9 +51,13 @@ fn number(value: Option<Vec<u8>>) -> u64 {
 /// Checks the total of the accounts among `pairs`, which are all pairs at `ts`.
 pub(crate) fn check_total(pairs: &BTreeMap<Vec<u8>, Vec<u8>>, ts: TimeStamp) {
     let balance = |owner| number(pairs.get(&account(owner)).cloned());
-    let balances = Vec::from_iter((0..ACCOUNTS).map(balance));
 
+    assert_total(&Vec::from_iter((0..ACCOUNTS).map(balance)), ts);
+}
+
+fn assert_total(balances: &[u64], ts: TimeStamp) {
     let total: u64 = balances.iter().sum();
+
     assert_eq!(total, ACCOUNTS * OPENING_BALANCE, "at {ts}: {balances:?}");
 }
 
@@ -54,7 +68,7 @@ impl Bank {
             let (start, _guard) = client.cluster.pd.begin().await;
             let balance = OPENING_BALANCE.to_string().into_bytes();
             let writes = (0..ACCOUNTS).map(|it| (account(it), balance.clone()));
-            if client.write(start, &writes.collect()).await == TxnOutcome::Committed {
+            if client.write(start, &writes.collect()).await == Outcome::Committed {
                 return;
             }
             client.pause(10).await;
@@ -78,20 +92,18 @@ impl Bank {
             true => letter(from),
             false => char::from(b'a' + rng.below(26) as u8),
         };
-        let receipt = format!("{letter}/receipt/{start}").into_bytes();
+        let receipt = format!("{letter}/receipt/{start}");
         let writes = BTreeMap::from([
             (account(from), (paying - amount).to_string().into_bytes()),
             (account(to), (paid + amount).to_string().into_bytes()),
-            (receipt.clone(), b"paid".to_vec()),
+            (receipt.clone().into_bytes(), b"paid".to_vec()),
         ]);
-        self.receipts
-            .lock()
-            .insert(receipt.clone(), TxnOutcome::Unknown);
+        self.begin(&receipt, from, to, amount);
         let outcome = client.write(start, &writes).await;
-        if outcome == TxnOutcome::Committed {
+        if outcome == Outcome::Committed {
             client.cluster.count("transfer committed");
         }
-        self.receipts.lock().insert(receipt, outcome);
+        self.model.lock().end(&receipt, outcome);
     }
 
     /// Like [`transfer`](Self::transfer), with the `client` crate. Its reads must see the total.
@@ -111,44 +123,48 @@ impl Bank {
         let mut balances = transaction.batch_get((0..ACCOUNTS).map(account)).await?;
         let balance = |owner| number(balances.remove(&account(owner)));
         let balances: Vec<u64> = (0..ACCOUNTS).map(balance).collect();
-
-        let total: u64 = balances.iter().sum();
-        assert_eq!(
-            total,
-            ACCOUNTS * OPENING_BALANCE,
-            "at {start}: {balances:?}"
-        );
+        assert_total(&balances, start);
 
         let paying = balances[payer as usize];
         let paid = balances[payee as usize];
         let amount = rng.below(paying + 1);
-        let receipt = format!("{}/receipt/{start}", letter(payer)).into_bytes();
+        let receipt = format!("{}/receipt/{start}", letter(payer));
 
         for (owner, balance) in [(payer, paying - amount), (payee, paid + amount)] {
             transaction.put(account(owner), balance.to_string()).await?;
         }
         transaction.put(&receipt, "paid").await?;
 
-        self.receipts
-            .lock()
-            .insert(receipt.clone(), TxnOutcome::Unknown);
+        self.begin(&receipt, payer, payee, amount);
         let outcome = application.commit(transaction).await;
-        self.receipts.lock().insert(receipt, outcome);
+        self.model.lock().end(&receipt, outcome);
         Ok(())
+    }
+
+    fn begin(&self, receipt: &str, from: u64, to: u64, amount: u64) {
+        let transfer = Transfer {
+            from: from as usize,
+            to: to as usize,
+            amount: amount as i64,
+        };
+
+        self.model.lock().begin(receipt, transfer);
     }
 
     /// Checks the total, and that the latest acknowledged receipt is visible.
     pub(crate) async fn audit(&self, client: &Client) {
-        let known = self.receipts.lock().clone();
+        let model = self.model.lock().clone();
         let (ts, _guard) = client.cluster.pd.begin().await;
         self.check_sum(client, ts).await;
-        let last = known
-            .iter()
-            .filter(|(_, outcome)| **outcome == TxnOutcome::Committed)
-            .max_by_key(|(receipt, _)| receipt[2..].to_vec());
+
+        // After its letter and a slash, a receipt sorts by its start timestamp.
+        let last = model
+            .outcomes()
+            .filter(|(_, outcome)| *outcome == Outcome::Committed)
+            .max_by_key(|(receipt, _)| &receipt[2..]);
         if let Some((receipt, _)) = last {
-            let found = client.get(receipt, ts).await;
-            assert!(found.is_some(), "a read at {ts} does not see {receipt:?}");
+            let found = client.get(receipt.as_bytes(), ts).await;
+            assert!(found.is_some(), "a read at {ts} does not see {receipt}");
         }
         client.cluster.count("sum checked");
     }
@@ -159,28 +175,32 @@ impl Bank {
         client.check_stale_reads(any).await;
     }
 
-    async fn check_sum(&self, client: &Client, ts: TimeStamp) {
+    /// Returns the balances at `ts`, after it has checked their total.
+    async fn check_sum(&self, client: &Client, ts: TimeStamp) -> Vec<u64> {
         let mut balances = Vec::new();
-        for it in 0..ACCOUNTS {
-            balances.push(number(client.get(&account(it), ts).await));
+        for owner in 0..ACCOUNTS {
+            balances.push(number(client.get(&account(owner), ts).await));
         }
-        let sum: u64 = balances.iter().sum();
-        assert_eq!(sum, ACCOUNTS * OPENING_BALANCE, "at {ts}: {balances:?}");
+
+        assert_total(&balances, ts);
+        balances
     }
 
-    /// Checks that every acknowledged transfer is present and every failed one is absent.
+    /// Checks that every acknowledged transfer is present and every failed one is absent, and that
+    /// the receipts explain the balances.
     pub(crate) async fn check(&self, client: &Client) {
         let (ts, _guard) = client.cluster.pd.begin().await;
-        self.check_sum(client, ts).await;
-        let receipts = self.receipts.lock().clone();
-        for (receipt, outcome) in receipts {
-            let found = client.get(&receipt, ts).await.is_some();
-            let name = String::from_utf8_lossy(&receipt);
-            assert!(found || outcome != TxnOutcome::Committed, "{name} is lost");
-            assert!(
-                !found || outcome != TxnOutcome::Failed,
-                "{name} was rolled back"
-            );
+        let balances = self.check_sum(client, ts).await;
+        let balances = Vec::from_iter(balances.into_iter().map(u64::cast_signed));
+
+        let model = self.model.lock().clone();
+        let mut receipts = BTreeSet::new();
+        for (receipt, _) in model.outcomes() {
+            if client.get(receipt.as_bytes(), ts).await.is_some() {
+                receipts.insert(receipt.to_owned());
+            }
         }
+
+        model.check(&balances, &receipts).unwrap();
     }
 }

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 
 use ::client::{Error, TransactionOptions};
 use parking_lot::Mutex;
+use test_tools::Outcome;
 use txn_types::TimeStamp;
 
 use crate::application::Application;
 use crate::client::Client;
 use crate::pessimistic::Held;
-use crate::transactions::{TTL_MS, TxnOutcome, Writes};
+use crate::transactions::{TTL_MS, Writes};
 
 const COUNTERS: [&[u8]; 4] = [b"c/counter", b"i/counter", b"o/counter", b"u/counter"];
 /// Longer than the fault-free phase of a run.
@@ -23,7 +24,7 @@ const LONG_TTL_MS: u64 = 60_000;
 /// The counters that a transaction increments, and the outcome that its client received.
 struct Increment {
     counters: [usize; 2],
-    outcome: TxnOutcome,
+    outcome: Outcome,
 }
 
 #[derive(Default)]
@@ -47,7 +48,7 @@ impl Counters {
         let writes: Writes = COUNTERS.iter().map(zero).collect();
         loop {
             let (start, _guard) = client.cluster.pd.begin().await;
-            if client.write(start, &writes).await == TxnOutcome::Committed {
+            if client.write(start, &writes).await == Outcome::Committed {
                 return;
             }
             client.pause(10).await;
@@ -83,9 +84,9 @@ impl Counters {
         };
         self.increments
             .lock()
-            .insert(marker.clone(), increment(TxnOutcome::Unknown));
+            .insert(marker.clone(), increment(Outcome::Unknown));
         let outcome = client.write_held(held.start, &writes, Some(&held)).await;
-        if outcome == TxnOutcome::Committed {
+        if outcome == Outcome::Committed {
             client.cluster.count("counters incremented");
         }
         self.increments.lock().insert(marker, increment(outcome));
@@ -126,7 +127,7 @@ impl Counters {
             let increment = Increment { counters, outcome };
             self.increments.lock().insert(marker.clone(), increment);
         };
-        record(TxnOutcome::Unknown);
+        record(Outcome::Unknown);
         record(application.commit(transaction).await);
         Ok(())
     }
@@ -167,11 +168,11 @@ impl Counters {
             let found = client.get(&marker, ts).await.is_some();
             let name = String::from_utf8_lossy(&marker);
             assert!(
-                found || increment.outcome != TxnOutcome::Committed,
+                found || increment.outcome != Outcome::Committed,
                 "{name} is lost"
             );
             assert!(
-                !found || increment.outcome != TxnOutcome::Failed,
+                !found || increment.outcome != Outcome::Failed,
                 "{name} was rolled back"
             );
             for which in increment.counters {

@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raft_log_engine::RaftLog as _;
 use storage::RawGetCommand;
+use test_tools::Outcome;
 use tracker::TrackerHandle;
 
 use crate::client::{Client, Reply, is_in_doubt};
@@ -14,13 +15,6 @@ use crate::cluster::Cluster;
 use crate::ground_truth;
 
 const VALUE: &[u8] = b"written";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
-    Unknown,
-    Acknowledged,
-    Rejected,
-}
 
 #[derive(Default)]
 pub(crate) struct Ledger {
@@ -47,13 +41,13 @@ impl Ledger {
             store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
         });
         let outcome = match reply.await {
-            Reply::Response(Ok(())) => Outcome::Acknowledged,
+            Reply::Response(Ok(())) => Outcome::Committed,
             Reply::Response(Err(error)) if is_in_doubt(&error) => Outcome::Unknown,
-            Reply::Response(Err(_)) | Reply::Unreachable => Outcome::Rejected,
+            Reply::Response(Err(_)) | Reply::Unreachable => Outcome::Failed,
             Reply::Lost => Outcome::Unknown,
         };
         self.writes.lock()[number].1 = outcome;
-        outcome == Outcome::Acknowledged
+        outcome == Outcome::Committed
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -87,7 +81,7 @@ impl Ledger {
             }
         }
         for (key, outcome) in &writes {
-            if *outcome == Outcome::Acknowledged && lost.contains(key) {
+            if *outcome == Outcome::Committed && lost.contains(key) {
                 cluster.count(match logged.contains(key) && lost.remove(key) {
                     true => "acknowledged write survived only in a log",
                     false => "acknowledged write lost with its stores",
@@ -110,11 +104,11 @@ impl Ledger {
             });
             let (found, name) = (read.await.unwrap(), key.escape_ascii());
             match outcome {
-                Outcome::Acknowledged if !self.lost.lock().contains(&key) => {
+                Outcome::Committed if !self.lost.lock().contains(&key) => {
                     assert!(found.as_deref() == Some(VALUE), "{name} is lost");
                 }
-                Outcome::Rejected => assert!(found.is_none(), "{name} was rejected, but exists"),
-                Outcome::Acknowledged | Outcome::Unknown => {}
+                Outcome::Failed => assert!(found.is_none(), "{name} was rejected, but exists"),
+                Outcome::Committed | Outcome::Unknown => {}
             }
         }
     }

@@ -8,6 +8,7 @@ use futures::{FutureExt as _, TryFutureExt as _, join};
 use kv::Engine as _;
 use kvproto::metapb::{Peer, PeerRole};
 use storage::{GetCommand, RawGetCommand};
+use test_tools::Outcome;
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
@@ -18,7 +19,7 @@ use crate::faults::APPLIERS;
 use crate::pd_cluster::Route;
 use crate::play;
 use crate::sizes::SMALL_APPLY_BACKLOG;
-use crate::transactions::{TxnOutcome, Writes};
+use crate::transactions::Writes;
 
 const TXN_VALUE: &[u8] = b"value";
 
@@ -153,7 +154,7 @@ impl Pair<'_> {
     async fn commit(&self) -> TimeStamp {
         let (client, pd) = (self.client, &self.client.cluster.pd);
         let writes = Writes::from([(self.txn_key(), TXN_VALUE.to_vec())]);
-        while client.write(pd.begin().await.0, &writes).await != TxnOutcome::Committed {
+        while client.write(pd.begin().await.0, &writes).await != Outcome::Committed {
             self.sleep(50).await;
         }
         let (ts, _) = pd.begin().await;

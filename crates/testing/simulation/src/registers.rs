@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use storage::RawGetCommand;
+use test_tools::LogicalClock;
 use test_tools::registers::Register;
 use tracker::TrackerHandle;
 
@@ -13,17 +14,10 @@ const KEYS: [&str; 6] = ["b", "f", "j", "n", "r", "v"];
 #[derive(Default)]
 pub(crate) struct Registers {
     registers: Mutex<[Register; KEYS.len()]>,
-    /// A logical clock that orders client events.
-    clock: Mutex<u64>,
+    clock: LogicalClock,
 }
 
 impl Registers {
-    fn now(&self) -> u64 {
-        let mut clock = self.clock.lock();
-        *clock += 1;
-        *clock
-    }
-
     pub(crate) async fn put(&self, client: &Client) {
         let put = |key: &'static [u8], value: u64| {
             let pair = (key.to_vec(), value.to_string().into_bytes());
@@ -42,7 +36,7 @@ impl Registers {
         send: impl FnOnce(&'static [u8], u64) -> F,
     ) {
         let which = client.cluster.rng.below(KEYS.len() as u64) as usize;
-        let began = self.now();
+        let began = self.clock.next();
         let value = self.registers.lock()[which].begin(began);
         let reply = send(KEYS[which].as_bytes(), value);
         if self.record_write(which, value, &reply.await) {
@@ -56,7 +50,7 @@ impl Registers {
 
     /// Records the outcome of a write. Returns whether it was acknowledged.
     fn record_write(&self, which: usize, value: u64, reply: &Reply<()>) -> bool {
-        let now = self.now();
+        let now = self.clock.next();
         let register = &mut self.registers.lock()[which];
         match reply {
             Reply::Response(Ok(())) => register.done(value, now),
@@ -75,7 +69,7 @@ impl Registers {
     /// Reads a register and checks the value. Returns whether the read succeeded.
     async fn read(&self, client: &Client, which: usize) -> bool {
         let key = KEYS[which].as_bytes().to_vec();
-        let began = self.now();
+        let began = self.clock.next();
         let reply = client.send_read(&key, |store, ctx| {
             let tracker = TrackerHandle::default();
             store
@@ -86,7 +80,7 @@ impl Registers {
             return false;
         };
         let found = found.map_or(0, |it| String::from_utf8(it).unwrap().parse().unwrap());
-        let now = self.now();
+        let now = self.clock.next();
         let violation = self.registers.lock()[which].read(found, began, now);
         if let Some(violation) = violation {
             panic!("{}: {violation}", KEYS[which]);

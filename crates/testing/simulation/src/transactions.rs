@@ -14,6 +14,7 @@ use kvproto::kvrpcpb::{
 };
 use mvcc::Error as MvccError;
 use storage::{BatchRollback, Commit, Error, GetCommand, Prewrite, PrewriteResult};
+use test_tools::Outcome;
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
@@ -25,14 +26,6 @@ use crate::pessimistic::Held;
 pub(crate) const TTL_MS: u64 = 2_000;
 
 pub(crate) type Writes = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// The outcome of a transaction, as far as its client knows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum TxnOutcome {
-    Unknown,
-    Committed,
-    Failed,
-}
 
 /// The commit protocol that a transaction attempts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +111,7 @@ impl Client {
     }
 
     /// Commits `writes` in an optimistic transaction. Returns the outcome known to the client.
-    pub(crate) async fn write(&self, start: TimeStamp, writes: &Writes) -> TxnOutcome {
+    pub(crate) async fn write(&self, start: TimeStamp, writes: &Writes) -> Outcome {
         self.write_held(start, writes, None).await
     }
 
@@ -128,7 +121,7 @@ impl Client {
         start: TimeStamp,
         writes: &Writes,
         held: Option<&Held>,
-    ) -> TxnOutcome {
+    ) -> Outcome {
         let mut transaction = Transaction {
             start,
             kind: match self.cluster.rng.below(3) {
@@ -146,8 +139,8 @@ impl Client {
             }
         }
         let commit_ts = match self.lock(&transaction).await {
-            None => return TxnOutcome::Unknown,
-            Some(Prewritten::Committed) => return TxnOutcome::Committed,
+            None => return Outcome::Unknown,
+            Some(Prewritten::Committed) => return Outcome::Committed,
             Some(Prewritten::Rejected) => {
                 return self.abort(transaction).await;
             }
@@ -166,28 +159,24 @@ impl Client {
         };
         for key in writes.keys() {
             if self.dies() {
-                return TxnOutcome::Committed;
+                return Outcome::Committed;
             }
             match self.commit(start, commit_ts, key).await {
                 Err(Error::Mvcc(_)) if flashback::has(key) => {}
                 done => drop(done.unwrap()),
             }
         }
-        self.repeat_late(transaction, TxnOutcome::Committed).await
+        self.repeat_late(transaction, Outcome::Committed).await
     }
 
-    async fn abort(&self, transaction: Transaction<'_>) -> TxnOutcome {
+    async fn abort(&self, transaction: Transaction<'_>) -> Outcome {
         let outcome = self.roll_back(&transaction).await;
         self.repeat_late(transaction, outcome).await
     }
 
     /// Sometimes repeats the prewrite after the transaction has finished, like a delayed request.
     /// It must not write a lock.
-    async fn repeat_late(
-        &self,
-        mut transaction: Transaction<'_>,
-        outcome: TxnOutcome,
-    ) -> TxnOutcome {
+    async fn repeat_late(&self, mut transaction: Transaction<'_>, outcome: Outcome) -> Outcome {
         if self.cluster.rng.chance(3, 4) {
             return outcome;
         }
@@ -200,7 +189,7 @@ impl Client {
         if let Ok(done) = repeated.await
             && done.locks.is_empty()
         {
-            let is_known = outcome == TxnOutcome::Committed && !done.min_commit_ts.is_zero();
+            let is_known = outcome == Outcome::Committed && !done.min_commit_ts.is_zero();
             let start = transaction.start;
             assert!(is_known, "{start} locks again after its end: {outcome:?}");
         }
@@ -210,7 +199,7 @@ impl Client {
 
     /// Tries to commit with 1PC. Returns `None` if that fails; some locks may have been written
     /// anyway.
-    async fn try_one_pc(&self, transaction: &Transaction<'_>) -> Option<TxnOutcome> {
+    async fn try_one_pc(&self, transaction: &Transaction<'_>) -> Option<Outcome> {
         let keys: Vec<_> = transaction.writes.keys().collect();
         let primary = Key::from_raw(transaction.primary());
         for attempt in 0..4 {
@@ -227,7 +216,7 @@ impl Client {
                 Reply::Response(Ok(done)) if done.one_pc_commit_ts.is_zero() => return None,
                 Reply::Response(Ok(_)) => {
                     self.cluster.count("committed with 1PC");
-                    return Some(TxnOutcome::Committed);
+                    return Some(Outcome::Committed);
                 }
                 // An earlier attempt may have succeeded, which this response does not reveal.
                 Reply::Response(Err(Error::Mvcc(
@@ -333,8 +322,8 @@ impl Client {
 
     /// Rolls back all keys and returns the outcome of the primary. A flashback also removes the
     /// locks of a transaction whose primary is committed.
-    async fn roll_back(&self, transaction: &Transaction<'_>) -> TxnOutcome {
-        let (start, mut outcome) = (transaction.start, TxnOutcome::Failed);
+    async fn roll_back(&self, transaction: &Transaction<'_>) -> Outcome {
+        let (start, mut outcome) = (transaction.start, Outcome::Failed);
         for key in transaction.writes.keys() {
             let encoded = Key::from_raw(key);
             let done = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
@@ -351,7 +340,7 @@ impl Client {
                 Err(Error::Mvcc(error)) if flashback::has(key) => {
                     if matches!(error, MvccError::Committed { .. }) && key == transaction.primary()
                     {
-                        outcome = TxnOutcome::Committed;
+                        outcome = Outcome::Committed;
                     }
                 }
                 done => done.unwrap(),

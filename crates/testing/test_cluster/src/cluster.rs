@@ -40,6 +40,24 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Like [`start_from`](Self::start_from), but only the first server has a PD member. So the
+    /// failure of another one leaves PD alone.
+    pub async fn start_with_one_pd(
+        first: ServerBuilder,
+        other: impl Fn() -> ServerBuilder,
+    ) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster {
+            servers: vec![first.start().await?],
+        };
+        while cluster.servers.len() < SERVERS {
+            let builder = other().pd_endpoints(cluster.pd().to_string());
+            cluster.servers.push(builder.start().await?);
+        }
+
+        pd_api::until_replicated(cluster.pd(), SERVERS).await?;
+        Ok(cluster)
+    }
+
     /// Starts one more server, which joins the first.
     pub async fn add(&mut self, builder: ServerBuilder) -> anyhow::Result<()> {
         let server = builder.join(&self.servers[0]).start().await?;

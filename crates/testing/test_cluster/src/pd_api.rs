@@ -48,11 +48,13 @@ pub async fn until<T>(
     }
 }
 
-/// Waits until there are regions, and each has this many voters.
+/// Waits until there are regions, and each has this many voters, none of them pending.
 pub async fn until_replicated(pd: SocketAddr, voters: usize) -> anyhow::Result<()> {
     let is_replicated = |region: &Value| {
         let peers = region["peers"].as_array().into_iter().flatten();
-        peers.filter(|peer| peer["role_name"] == "Voter").count() == voters
+        let voter_count = peers.filter(|peer| peer["role_name"] == "Voter").count();
+
+        voter_count == voters && region["pending_peers"].is_null()
     };
 
     until(pd, "regions", |document| {

@@ -100,16 +100,6 @@ impl ServerBuilder {
         self
     }
 
-    /// Lets the embedded PD member of an [`installed`](Self::installed) server choose a free peer
-    /// port, as that of any other server does.
-    #[must_use]
-    pub fn any_pd_peer_port(self) -> Self {
-        match self.program {
-            Some(_) => self.argument("--pd-peer-addr=127.0.0.1:0"),
-            None => self,
-        }
-    }
-
     /// Adds environment variables.
     #[must_use]
     pub fn environment(mut self, variables: Vec<(&'static str, OsString)>) -> Self {
@@ -479,13 +469,10 @@ fn arguments(builder: &ServerBuilder, home: &Path, addresses: &Ports) -> Vec<Str
         Some(endpoints) => arguments.extend(["--pd-endpoints".to_owned(), endpoints.clone()]),
         None => {
             arguments.extend(["--pd-addr".to_owned(), addresses.listen.pd.to_string()]);
-            // Earlier versions have no peer port.
-            if builder.program.is_none() {
-                arguments.extend([
-                    "--pd-peer-addr".to_owned(),
-                    addresses.listen.pd_peer.to_string(),
-                ]);
-            }
+            arguments.extend([
+                "--pd-peer-addr".to_owned(),
+                addresses.listen.pd_peer.to_string(),
+            ]);
         }
     }
     if let Some(api) = addresses.api {

@@ -7,38 +7,83 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The outcome of a transaction, as far as its client knows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Outcome {
-    /// The client received no definite result.
-    #[default]
-    Unknown,
-    /// The transaction committed.
-    Committed,
-    /// The transaction did not commit and never will.
-    Failed,
-}
+use crate::{LogicalClock, Outcome};
 
-/// One transaction. Times are step numbers of a run.
+/// One transaction. Times are those of its history's clock.
 #[derive(Clone, Debug, Default)]
-pub struct Transaction {
+struct Transaction {
     /// A time before the transaction got its start timestamp.
-    pub began: u64,
+    began: u64,
     /// When the client learned that the transaction had committed, or finished its reads.
-    pub ended: Option<u64>,
+    ended: Option<u64>,
     /// The outcome of the transaction.
-    pub fate: Outcome,
+    outcome: Outcome,
     /// The lists that the transaction read, with the contents that it saw.
-    pub reads: BTreeMap<usize, Vec<u64>>,
+    reads: BTreeMap<usize, Vec<u64>>,
     /// The lists to which the transaction appended its number.
-    pub appends: BTreeSet<usize>,
+    appends: BTreeSet<usize>,
 }
 
 /// All transactions, by number.
-pub type History = BTreeMap<u64, Transaction>;
+type Transactions = BTreeMap<u64, Transaction>;
 
-/// Checks `history` against the final contents of the lists. Returns the first anomaly, if any.
-pub fn anomaly(history: &History, lists: &[Vec<u64>]) -> Option<String> {
+/// What the clients of the list-append workload have done and seen.
+#[derive(Debug, Default)]
+pub struct History {
+    transactions: Transactions,
+    clock: LogicalClock,
+}
+
+impl History {
+    /// Records the start of a transaction, before it gets its start timestamp. Returns the number
+    /// that it appends.
+    pub fn begin(&mut self) -> u64 {
+        let number = self.transactions.len() as u64;
+        let transaction = Transaction {
+            began: self.clock.next(),
+            ..Transaction::default()
+        };
+
+        self.transactions.insert(number, transaction);
+        number
+    }
+
+    /// Records that a transaction has found `contents` in a list.
+    pub fn read(&mut self, number: u64, list: usize, contents: Vec<u64>) {
+        self.transaction(number).reads.insert(list, contents);
+    }
+
+    /// Records that a transaction is about to commit its number to a list.
+    pub fn append(&mut self, number: u64, list: usize) {
+        self.transaction(number).appends.insert(list);
+    }
+
+    /// Records what the client has learned of a transaction's commit.
+    pub fn end(&mut self, number: u64, outcome: Outcome) {
+        let now = self.clock.next();
+        let transaction = self.transaction(number);
+
+        transaction.ended = Some(now);
+        transaction.outcome = outcome;
+    }
+
+    /// Forgets the reads of a pessimistic transaction that is not known to have committed. It has
+    /// read each list at a different time, so they need not be of one snapshot.
+    pub fn forget_reads(&mut self, number: u64) {
+        self.transaction(number).reads.clear();
+    }
+
+    /// Checks the history against the final contents of the lists. Returns the first anomaly.
+    pub fn anomaly(&self, lists: &[Vec<u64>]) -> Option<String> {
+        anomaly(&self.transactions, lists)
+    }
+
+    fn transaction(&mut self, number: u64) -> &mut Transaction {
+        self.transactions.get_mut(&number).unwrap()
+    }
+}
+
+fn anomaly(history: &Transactions, lists: &[Vec<u64>]) -> Option<String> {
     (lists.iter().enumerate())
         .find_map(|(which, list)| wrong_entry(history, which, list))
         .or_else(|| {
@@ -49,11 +94,11 @@ pub fn anomaly(history: &History, lists: &[Vec<u64>]) -> Option<String> {
         .or_else(|| cycle(history, lists))
 }
 
-fn wrong_entry(history: &History, which: usize, list: &[u64]) -> Option<String> {
+fn wrong_entry(history: &Transactions, which: usize, list: &[u64]) -> Option<String> {
     let mut seen = BTreeSet::new();
     list.iter().find_map(|number| {
         let appended = history.get(number).filter(|it| it.appends.contains(&which));
-        match appended.map(|it| it.fate) {
+        match appended.map(|it| it.outcome) {
             None => Some(format!(
                 "list {which} has {number}, which no transaction appended"
             )),
@@ -67,7 +112,7 @@ fn wrong_entry(history: &History, which: usize, list: &[u64]) -> Option<String> 
 fn wrong_transaction(number: u64, it: &Transaction, lists: &[Vec<u64>]) -> Option<String> {
     let holds = |which: &&usize| lists[**which].contains(&number);
     let found = it.appends.iter().filter(holds).count();
-    if found < it.appends.len() && (found > 0 || it.fate == Outcome::Committed) {
+    if found < it.appends.len() && (found > 0 || it.outcome == Outcome::Committed) {
         let all = it.appends.len();
         return Some(format!("{number} is in {found} of its {all} lists"));
     }
@@ -83,7 +128,7 @@ fn wrong_transaction(number: u64, it: &Transaction, lists: &[Vec<u64>]) -> Optio
 /// write of that successor.
 type After = BTreeMap<u64, BTreeSet<(u64, bool)>>;
 
-fn relations(history: &History, lists: &[Vec<u64>]) -> After {
+fn relations(history: &Transactions, lists: &[Vec<u64>]) -> After {
     let mut after = After::new();
     let mut relate = |one: u64, other: u64, missed: bool| {
         if one != other {
@@ -105,7 +150,7 @@ fn relations(history: &History, lists: &[Vec<u64>]) -> After {
             }
         }
         // Only a committed transaction is ordered before those that begin later.
-        let Some(ended) = it.ended.filter(|_| it.fate == Outcome::Committed) else {
+        let Some(ended) = it.ended.filter(|_| it.outcome == Outcome::Committed) else {
             continue;
         };
         for (later, _) in history.iter().filter(|(_, later)| ended < later.began) {
@@ -116,7 +161,7 @@ fn relations(history: &History, lists: &[Vec<u64>]) -> After {
 }
 
 /// Searches for a dependency cycle, never following two anti-dependencies in a row.
-fn cycle(history: &History, lists: &[Vec<u64>]) -> Option<String> {
+fn cycle(history: &Transactions, lists: &[Vec<u64>]) -> Option<String> {
     let after = relations(history, lists);
     let next = |(number, missed): (u64, bool)| {
         let known = after.get(&number).into_iter().flatten().copied();
@@ -152,7 +197,7 @@ mod tests {
         Transaction {
             began: times.0,
             ended: Some(times.1),
-            fate: Outcome::Committed,
+            outcome: Outcome::Committed,
             reads: reads
                 .iter()
                 .map(|(which, read)| (*which, read.to_vec()))
@@ -210,11 +255,11 @@ mod tests {
     #[test]
     fn partial_commit_is_found() {
         let unknown = Transaction {
-            fate: Outcome::Unknown,
+            outcome: Outcome::Unknown,
             ..one((0, 9), &[], &[0, 1])
         };
         let failed = Transaction {
-            fate: Outcome::Failed,
+            outcome: Outcome::Failed,
             ..unknown.clone()
         };
         let lists: [(&[&[u64]], bool); 3] = [

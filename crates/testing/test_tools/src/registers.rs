@@ -1,7 +1,7 @@
 //! A linearizability checker for one register, based only on what the clients observed.
 //!
-//! Every write has a unique value. A read must not return a rejected write. It must not return a
-//! stale write either: one that ended before a newer write began, if the newer write was known to
+//! Every write has a unique value. A read must not return a rejected write, or a value that no
+//! client wrote. It must not return a stale write either: one that ended before a newer write began, if the newer write was known to
 //! have taken effect before the read began. This is linearizability as far as a single read can
 //! show.
 
@@ -67,7 +67,9 @@ impl Register {
     /// Records a read that returned `value`, where 0 is the initial value. Returns the anomaly, if
     /// any.
     pub fn read(&mut self, value: u64, began: u64, now: u64) -> Option<String> {
-        let found = *self.writes.get(&value)?;
+        let Some(&found) = self.writes.get(&value) else {
+            return Some(format!("{value} was never written, but a read returned it"));
+        };
         if found.rejected {
             return Some(format!("{value} was rejected, but a read returned it"));
         }
@@ -103,4 +105,11 @@ fn stale_and_rejected_values_are_found() {
     let third = register.begin(11);
     register.rejected(third);
     assert!(register.read(third, 12, 13).is_some());
+}
+
+#[test]
+fn value_that_was_never_written_is_found() {
+    let mut register = Register::default();
+
+    assert!(register.read(7, 1, 2).is_some());
 }

@@ -44,7 +44,7 @@ impl Protected {
         protection: Protection,
     ) -> anyhow::Result<Protected> {
         let keys = TempDir::with_prefix("bench-keys-")?;
-        let builder = builder.any_pd_peer_port().config(NO_LOAD_SPLITS);
+        let builder = builder.config(NO_LOAD_SPLITS);
 
         let builder = match protection {
             Protection::None => builder,

@@ -1,24 +1,18 @@
 //! Three servers with three replicas of all data. The data is in one region, as etcd has one log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use grpcio::Environment;
-use kvproto::metapb::PeerRole;
 use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
-use test_cluster::TikvServer;
+use test_cluster::{Cluster, TikvServer};
 use tokio::runtime::Runtime;
 
 use super::Keyspace;
-use super::ready::until;
 use super::tikv::{CONFIG, Tikv, load};
-use crate::client::{CONNECTIONS, Connections, connect};
+use crate::client::{CONNECTIONS, Connections};
 
-/// How long PD may take to add a peer on every store.
-const TIMEOUT: Duration = Duration::from_secs(120);
-const STORES: usize = 3;
 /// The clients know only the regions that they have made.
 pub(super) const NO_SPLITS: &str =
     "[coprocessor]\nregion-split-size = '32GiB'\nregion-max-size = '48GiB'";
@@ -33,17 +27,12 @@ impl Tikv {
                 .config(NO_SPLITS)
                 .config(NO_LOAD_SPLITS)
         };
-        let builder = server().config(CONFIG).one_region();
-        let first = tokio.block_on(builder.any_pd_peer_port().start())?;
-        let pd_endpoints = first.pd_endpoints().join(",");
-        let mut others = Vec::new();
-        for _ in 1..STORES {
-            let builder = server().pd_endpoints(&pd_endpoints);
-            others.push(tokio.block_on(builder.start())?);
-        }
-        let client = pdpb::PdClient::new(connect(env, &pd_endpoints));
-        until_replicated(&client, b"", STORES)?;
-        let tikv = Tikv::over(first, env, true)?;
+        let first = server().config(CONFIG).one_region();
+        let mut others = tokio
+            .block_on(Cluster::start_with_one_pd(first, server))?
+            .servers;
+
+        let tikv = Tikv::over(others.remove(0), env, true)?;
         let client = TikvClient::new(tikv.connections.channel(0));
         load(&client, &tikv.keyspace).context("failed to load the data")?;
         // Reads need a timestamp from after the load.
@@ -86,25 +75,4 @@ impl Tikv {
         let others = self.others.iter().map(TikvServer::pid);
         others.chain([self.pid()]).collect()
     }
-}
-
-/// Waits until the region of the key has `count` voters and no pending peer.
-pub(super) fn until_replicated(
-    client: &pdpb::PdClient,
-    key: &[u8],
-    count: usize,
-) -> anyhow::Result<()> {
-    let members = client.get_members(&pdpb::GetMembersRequest::default())?;
-    let mut request = pdpb::GetRegionRequest::default();
-    let cluster_id = members.get_header().get_cluster_id();
-    request.mut_header().set_cluster_id(cluster_id);
-    request.set_region_key(key.to_vec());
-    until(TIMEOUT, || {
-        let found = client.get_region(&request).context("GetRegion")?;
-        let peers = found.get_region().get_peers().iter();
-        let voters = peers.filter(|peer| peer.get_role() == PeerRole::Voter);
-        let is_done = voters.count() == count && found.get_pending_peers().is_empty();
-        let missing = || format!("there are not {count} replicas: {found:?}");
-        Ok(is_done.then_some(()).ok_or_else(missing))
-    })
 }

@@ -212,17 +212,12 @@ fn start_ours(tokio: &Runtime, program: Option<&Path>, config: &str) -> anyhow::
     let builder = || {
         let mut builder = TikvServer::builder().with_api().config(config);
         if let Some(program) = program {
-            builder = builder.installed(program.to_owned()).any_pd_peer_port();
+            builder = builder.installed(program.to_owned());
         }
         builder
     };
 
-    let mut cluster = Cluster {
-        servers: vec![tokio.block_on(builder().start())?],
-    };
-    while cluster.servers.len() < STORES {
-        tokio.block_on(cluster.add(builder()))?;
-    }
+    let cluster = tokio.block_on(Cluster::start_from(builder))?;
 
     Ok(Stores {
         pd: cluster.pd(),

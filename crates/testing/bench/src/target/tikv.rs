@@ -88,11 +88,7 @@ impl Tikv {
         env: &Arc<Environment>,
         builder: ServerBuilder,
     ) -> anyhow::Result<Tikv> {
-        let builder = builder
-            .any_pd_peer_port()
-            .one_region()
-            .config(CONFIG)
-            .config(NEVER_HOT);
+        let builder = builder.one_region().config(CONFIG).config(NEVER_HOT);
         let mut tikv = Tikv::over(tokio.block_on(builder.start())?, env, true)?;
 
         tikv.keyspace.keys = LOAD_BATCH;

@@ -21,10 +21,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use integration_tests::history::{Bank, Counters, Registers, Timestamps, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use test_cluster::TikvServer;
+use test_tools::bank::Bank;
+use test_tools::crashes::{Counters, Registers, Value};
+use test_tools::timestamps::Timestamps;
 use tikv_client::{KvPair, RawClient, Transaction, TransactionClient};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -238,7 +240,11 @@ async fn check_transactions(snapshot: &mut Transaction, model: &Shared) -> anyho
         .await?
         .map(|key| String::from_utf8_lossy((&key).into()).into_owned())
         .collect();
-    model.with(|model| model.bank.check(&balances, &receipts))
+    model.with(|model| {
+        model.bank.check(&balances, &receipts)?;
+        model.bank.settle(&balances);
+        Ok(())
+    })
 }
 
 async fn check_raw(client: &RawClient, model: &Shared) -> anyhow::Result<()> {

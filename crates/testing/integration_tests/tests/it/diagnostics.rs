@@ -15,7 +15,6 @@ async fn each_port_reports_its_own_process() {
     std::fs::write(logs.path().join("a-2001-01-01T00-00-00.000.log"), rotated).unwrap();
     let log_file = format!("--log-file={}/a.log", logs.path().display());
     let first = TikvServer::builder()
-        .any_pd_peer_port()
         .argument(log_file)
         .start()
         .await

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
-use test_cluster::{Cluster, TikvServer, binaries, free_address};
+use test_cluster::{Cluster, TikvServer, binaries};
 
 use crate::failover::restart_each_under_load;
 use crate::healing::until_consistent;
@@ -29,10 +29,7 @@ impl Installation {
 
     /// Starts three servers, and waits until each has a replica of every region.
     pub(crate) async fn start_cluster(&self) -> Cluster {
-        let builder = || {
-            let server = TikvServer::builder().installed(self.program());
-            server.argument(format!("--pd-peer-addr={}", free_address()))
-        };
+        let builder = || TikvServer::builder().installed(self.program());
         let cluster = Cluster::start_from(builder).await.unwrap();
 
         let endpoint = cluster.pd_endpoints().remove(0);

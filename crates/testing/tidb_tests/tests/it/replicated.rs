@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_cluster::{Cluster, Process, TikvServer};
+use test_cluster::{Cluster, Process, TikvServer, pd_api};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -95,16 +95,10 @@ impl ReplicatedCluster {
 
     /// Changes the settings of PD that a JSON object names.
     pub(crate) fn configure_pd(&self, settings: &str) {
-        let address = self.pd_endpoints()[0].parse().unwrap();
-        let request = test_cluster::request(
-            address,
-            "POST",
-            "/pd/api/v1/config",
-            &[],
-            settings.as_bytes(),
-        );
+        let settings = serde_json::from_str(settings).unwrap();
+        let change = pd_api::post(self.servers[0].pd_address(), "config", &settings);
 
-        assert_eq!(self.runtime.block_on(request).unwrap().status, 200);
+        self.runtime.block_on(change).unwrap();
     }
 
     /// Starts another cluster, of one server and a TiDB.
@@ -117,7 +111,7 @@ impl ReplicatedCluster {
 
     /// Returns the body of a response from PD's HTTP API.
     pub(crate) fn get_from_pd(&self, path: &str) -> String {
-        let address = self.servers[0].pd_endpoints()[0].parse().unwrap();
+        let address = self.servers[0].pd_address();
         let response = self.runtime.block_on(test_cluster::get(address, path));
 
         response.unwrap().body

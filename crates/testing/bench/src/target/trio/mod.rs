@@ -4,7 +4,6 @@ mod moving;
 mod restarts;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,11 +13,11 @@ use grpcio::{CallOption, Environment};
 use kvproto::tikvpb::TikvClient;
 use kvproto::{kvrpcpb, metapb, pdpb};
 use serde_json::json;
-use test_cluster::{ServerBuilder, TikvServer, pd_api};
+use test_cluster::{Cluster, ServerBuilder, TikvServer, pd_api};
 use tokio::runtime::Runtime;
 
 use super::ready::until;
-use super::replicated::{NO_SPLITS, until_replicated};
+use super::replicated::NO_SPLITS;
 use super::tikv::CONFIG;
 use crate::client::connect;
 use crate::procfs;
@@ -66,19 +65,7 @@ impl Trio {
         env: &Arc<Environment>,
         regions: usize,
     ) -> anyhow::Result<Trio> {
-        Trio::start_with(tokio, env, regions, "")
-    }
-
-    /// Like [`Trio::start`], with further configuration for every server.
-    pub(crate) fn start_with(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        regions: usize,
-        config: &str,
-    ) -> anyhow::Result<Trio> {
-        Trio::start_of(tokio, env, regions, &|| {
-            TikvServer::builder().config(config)
-        })
+        Trio::start_of(tokio, env, regions, &TikvServer::builder)
     }
 
     /// Like [`Trio::start`], with servers that `builder` prepares.
@@ -89,16 +76,11 @@ impl Trio {
         builder: &dyn Fn() -> ServerBuilder,
     ) -> anyhow::Result<Trio> {
         let server = || builder().config(NO_SPLITS);
-        let builder = server().config(CONFIG).one_region().any_pd_peer_port();
-        let mut servers = vec![tokio.block_on(builder.start())?];
-        let endpoints = servers[0].pd_endpoints();
-        let endpoint = endpoints.first().context("no PD endpoint")?.clone();
-        for _ in 0..2 {
-            let builder = server().pd_endpoints(&endpoint);
-            servers.push(tokio.block_on(builder.start())?);
-        }
-        let pd = pdpb::PdClient::new(connect(env, &endpoint));
-        until_replicated(&pd, &key(0), 3)?;
+        let first = server().config(CONFIG).one_region();
+        let cluster = tokio.block_on(Cluster::start_with_one_pd(first, server))?;
+
+        let pd_address = cluster.pd();
+        let pd = pdpb::PdClient::new(connect(env, &pd_address.to_string()));
         let known = pd.get_members(&pdpb::GetMembersRequest::default())?;
         let mut header = pdpb::RequestHeader::default();
         header.set_cluster_id(known.get_header().get_cluster_id());
@@ -107,7 +89,7 @@ impl Trio {
         let stores = pd.get_all_stores(&stores)?;
         let mut members = BTreeMap::new();
         let mut leader = 0;
-        for (number, server) in servers.into_iter().enumerate() {
+        for (number, server) in cluster.servers.into_iter().enumerate() {
             let address = server.client_address().to_string();
             let mut stores = stores.get_stores().iter();
             let store = stores.find(|it| it.get_address() == address);
@@ -126,11 +108,7 @@ impl Trio {
         if region.get_leader().get_store_id() != leader {
             let transfer =
                 json!({ "name": "transfer-leader", "region_id": region_id, "to_store_id": leader });
-            tokio.block_on(pd_api::post(
-                endpoint.parse::<SocketAddr>()?,
-                "operators",
-                &transfer,
-            ))?;
+            tokio.block_on(pd_api::post(pd_address, "operators", &transfer))?;
         }
         let region = until(TIMEOUT, || {
             let mut found = pd.get_region(&request)?;
@@ -140,11 +118,7 @@ impl Trio {
         })?;
         // Otherwise PD would keep balancing the leaders away.
         let settings = json!({ "leader-schedule-limit": 0 });
-        tokio.block_on(pd_api::post(
-            endpoint.parse::<SocketAddr>()?,
-            "config",
-            &settings,
-        ))?;
+        tokio.block_on(pd_api::post(pd_address, "config", &settings))?;
 
         let mut trio = Trio {
             members,

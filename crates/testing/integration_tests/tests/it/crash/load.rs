@@ -7,9 +7,10 @@
 
 use std::panic::resume_unwind;
 
-use integration_tests::history::Transfer;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use test_tools::Outcome;
+use test_tools::bank::Transfer;
 use tikv_client::{CheckLevel, Config, RawClient, Timestamp, TimestampExt, TransactionOptions};
 use tokio::task::{JoinError, JoinSet};
 
@@ -232,10 +233,10 @@ async fn transfer(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
     let happened = finish(&mut transaction).await?;
     task.record(|model| {
         if happened {
-            model.bank.acknowledge(&receipt);
+            model.bank.end(&receipt, Outcome::Committed);
             model.acknowledged.transfers += 1;
         } else {
-            model.bank.reject(&receipt);
+            model.bank.end(&receipt, Outcome::Failed);
         }
     })
 }

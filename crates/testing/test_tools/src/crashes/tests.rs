@@ -7,10 +7,6 @@ fn value(text: &str) -> Value {
     Some(text.as_bytes().to_vec())
 }
 
-fn receipts(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| (*name).to_owned()).collect()
-}
-
 fn written(acknowledged: &[&str], in_doubt: &[&str]) -> Registers {
     let mut registers = Registers::default();
     for text in acknowledged {
@@ -92,82 +88,4 @@ fn counters_lie_between_acknowledged_and_in_doubt() {
     let mut settled = counters();
     settled.check("c", 3).unwrap();
     assert!(settled.check("c", 4).is_err());
-}
-
-fn bank() -> Bank {
-    let mut bank = Bank::new(3, 100);
-    bank.begin(
-        "a",
-        Transfer {
-            from: 0,
-            to: 1,
-            amount: 10,
-        },
-    );
-    bank.acknowledge("a");
-    bank.begin(
-        "b",
-        Transfer {
-            from: 1,
-            to: 2,
-            amount: 5,
-        },
-    );
-    bank.begin(
-        "c",
-        Transfer {
-            from: 2,
-            to: 0,
-            amount: 1,
-        },
-    );
-    bank.reject("c");
-    bank
-}
-
-#[test]
-fn receipts_explain_balances() {
-    bank().check(&[90, 110, 100], &receipts(&["a"])).unwrap();
-    bank()
-        .check(&[90, 105, 105], &receipts(&["a", "b"]))
-        .unwrap();
-    let mut settled = bank();
-    settled.check(&[90, 110, 100], &receipts(&["a"])).unwrap();
-    settled.check(&[90, 110, 100], &receipts(&[])).unwrap();
-    assert_eq!(settled.balances(), [90, 110, 100]);
-}
-
-#[test]
-fn inconsistent_balances_and_receipts_are_caught() {
-    // An acknowledged transfer is missing.
-    assert!(bank().check(&[100, 100, 100], &receipts(&[])).is_err());
-    // The receipt exists, but the money has not moved.
-    assert!(bank().check(&[100, 100, 100], &receipts(&["a"])).is_err());
-    // Only half of the transfer is applied.
-    assert!(bank().check(&[90, 100, 100], &receipts(&["a"])).is_err());
-    // A receipt of an unknown or rejected transfer.
-    assert!(
-        bank()
-            .check(&[90, 110, 100], &receipts(&["a", "z"]))
-            .is_err()
-    );
-    assert!(
-        bank()
-            .check(&[91, 110, 99], &receipts(&["a", "c"]))
-            .is_err()
-    );
-}
-
-#[test]
-fn timestamps_that_go_back_or_repeat_are_caught() {
-    let mut timestamps = Timestamps::default();
-    timestamps.note(0, 10).unwrap();
-    let lower_bound = timestamps.lower_bound();
-    timestamps.note(lower_bound, 12).unwrap();
-    // Requested concurrently with 12, so either order is valid.
-    timestamps.note(lower_bound, 11).unwrap();
-    assert!(timestamps.note(lower_bound, 11).is_err());
-    timestamps.settle();
-    assert!(timestamps.note(timestamps.lower_bound(), 12).is_err());
-    timestamps.note(timestamps.lower_bound(), 13).unwrap();
 }

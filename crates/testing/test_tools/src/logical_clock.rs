@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Counts the events of the clients that share it.
 #[derive(Debug, Default)]
-pub(crate) struct LogicalClock(AtomicU64);
+pub struct LogicalClock(AtomicU64);
 
 impl LogicalClock {
-    pub(crate) fn next(&self) -> u64 {
+    /// Returns the time of an event, which is above that of all earlier ones.
+    pub fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::SeqCst) + 1
     }
 }

@@ -9,11 +9,11 @@
 //!
 //! Each key of [`Registers`] has one writer, which stops after a failure. At most its last
 //! operation is in doubt, so "the last acknowledged value or a later one" is an exact check.
-//! Accounts and counters have many writers; for them the sums are exact.
+//! Counters have many writers; for them the sum is bounded.
 //!
 //! The checkers use no clock and no IO, and their tests feed them invalid histories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
 
@@ -189,126 +189,6 @@ impl Counters {
             in_doubt: 0,
         };
         Ok(())
-    }
-}
-
-/// A transfer of money from one account to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transfer {
-    /// The account that pays.
-    pub from: usize,
-    /// The account that is paid.
-    pub to: usize,
-    /// The amount transferred.
-    pub amount: i64,
-}
-
-/// Accounts between which many clients transfer money. Each transfer writes a receipt in the same
-/// transaction, so the receipts must explain the balances exactly.
-#[derive(Debug)]
-pub struct Bank {
-    balances: Vec<i64>,
-    begun: BTreeMap<String, Transfer>,
-    acknowledged: BTreeSet<String>,
-}
-
-impl Bank {
-    /// Creates `accounts` accounts, each with the balance `each`.
-    pub fn new(accounts: usize, each: i64) -> Bank {
-        Bank {
-            balances: vec![each; accounts],
-            begun: BTreeMap::new(),
-            acknowledged: BTreeSet::new(),
-        }
-    }
-
-    /// Returns the settled balances.
-    pub fn balances(&self) -> &[i64] {
-        &self.balances
-    }
-
-    /// Records that a transfer with this receipt is about to be committed.
-    pub fn begin(&mut self, receipt: &str, transfer: Transfer) {
-        self.begun.insert(receipt.to_owned(), transfer);
-    }
-
-    /// Records that the transfer's commit was acknowledged.
-    pub fn acknowledge(&mut self, receipt: &str) {
-        self.acknowledged.insert(receipt.to_owned());
-    }
-
-    /// Records that the transfer was rejected and not committed.
-    pub fn reject(&mut self, receipt: &str) {
-        self.begun.remove(receipt);
-    }
-
-    /// Checks the balances and the receipts written since the last check, and settles both.
-    pub fn check(&mut self, balances: &[i64], receipts: &BTreeSet<String>) -> anyhow::Result<()> {
-        let (before, after) = (
-            self.balances.iter().sum::<i64>(),
-            balances.iter().sum::<i64>(),
-        );
-        ensure!(
-            before == after,
-            "money was made or lost: {before} became {after}"
-        );
-        if let Some(lost) = self
-            .acknowledged
-            .iter()
-            .find(|receipt| !receipts.contains(*receipt))
-        {
-            bail!(
-                "transfer {lost} {:?} was acknowledged and is lost",
-                self.begun.get(lost)
-            );
-        }
-        let mut expected = self.balances.clone();
-        for receipt in receipts {
-            let transfer = self
-                .begun
-                .get(receipt)
-                .with_context(|| format!("receipt {receipt} of an unknown transfer"))?;
-            expected[transfer.from] -= transfer.amount;
-            expected[transfer.to] += transfer.amount;
-        }
-        ensure!(
-            expected == balances,
-            "receipts say that the balances are {expected:?}, found were {balances:?}"
-        );
-        self.balances = expected;
-        self.begun.clear();
-        self.acknowledged.clear();
-        Ok(())
-    }
-}
-
-/// Checks that each timestamp exceeds all that were known when it was requested.
-#[derive(Debug, Default)]
-pub struct Timestamps {
-    highest: u64,
-    given: BTreeSet<u64>,
-}
-
-impl Timestamps {
-    /// Returns the value that the next timestamp must exceed. Call it before sending the request.
-    pub fn lower_bound(&self) -> u64 {
-        self.highest
-    }
-
-    /// Checks and records a timestamp that was requested when `lower_bound` was the highest known.
-    pub fn note(&mut self, lower_bound: u64, ts: u64) -> anyhow::Result<()> {
-        ensure!(
-            ts > lower_bound,
-            "timestamp {ts} was given after {lower_bound}"
-        );
-        ensure!(self.given.insert(ts), "timestamp {ts} was given twice");
-        self.highest = self.highest.max(ts);
-        Ok(())
-    }
-
-    /// Forgets individual timestamps and keeps the highest: after a restart all must exceed it.
-    pub fn settle(&mut self) {
-        self.given.clear();
     }
 }
 
