@@ -42,6 +42,15 @@ pub struct BackupParts<E: KvEngine> {
     pub threads: usize,
     /// A part ends at this many bytes of keys and values.
     pub part_bytes: u64,
+    /// Checks the ranges and the storage of each request against the caller's role.
+    pub gate: Gate,
+    /// The limits for the requests of background jobs.
+    pub background_limits: BackgroundLimits,
+    /// Awaited before each request for raw keys. Under API V2, it must wait for the raw writes that
+    /// already have a timestamp.
+    pub before_raw_scan: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
+    /// Ends the waits for an unavailable storage.
+    pub shutdown: Shutdown,
     /// Threads and timers.
     pub runtime: Runtime,
 }
@@ -52,56 +61,16 @@ pub struct BackupService<E: KvEngine> {
     parts: Arc<BackupParts<E>>,
     storages: Opener,
     threads: Arc<Slots>,
-    background: Option<BackgroundLimits>,
-    gate: Gate,
-    before_raw_scan: Option<BeforeRawScan>,
 }
-
-type BeforeRawScan = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl<E: KvEngine> BackupService<E> {
     /// Creates a service, which starts no thread until it is called.
     pub fn new(parts: BackupParts<E>) -> Self {
         BackupService {
-            storages: Opener::of_store(&parts.runtime, None),
+            storages: Opener::of_store(&parts.runtime, parts.shutdown.clone()),
             threads: Arc::new(Slots::new(parts.threads)),
             parts: Arc::new(parts),
-            background: None,
-            gate: Gate::default(),
-            before_raw_scan: None,
         }
-    }
-
-    /// Runs the requests of background jobs within `limits`.
-    #[must_use]
-    pub fn with_background_limits(mut self, limits: BackgroundLimits) -> Self {
-        self.background = Some(limits);
-        self
-    }
-
-    /// Stops waiting for an unavailable storage when `shutdown` is triggered.
-    #[must_use]
-    pub fn with_shutdown(mut self, shutdown: Shutdown) -> Self {
-        self.storages = Opener::of_store(&self.parts.runtime, Some(shutdown));
-        self
-    }
-
-    /// Checks the ranges and the storage of each request against the caller's role.
-    #[must_use]
-    pub fn with_gate(mut self, gate: Gate) -> Self {
-        self.gate = gate;
-        self
-    }
-
-    /// Awaits `hook` before each request for raw keys. Under API V2, it should wait for the raw
-    /// writes that already have a timestamp.
-    #[must_use]
-    pub fn with_before_raw_scan(
-        mut self,
-        hook: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
-    ) -> Self {
-        self.before_raw_scan = Some(Arc::new(hook));
-        self
     }
 
     /// Changes [`BackupParts::threads`]. Running requests are not interrupted.
@@ -126,7 +95,7 @@ impl<E: KvEngine> BackupService<E> {
     }
 
     fn start(&self, ctx: &RpcContext<'_>, request: BackupRequest, responses: Responses) {
-        let mut caller = self.gate.caller(ctx);
+        let mut caller = self.parts.gate.caller(ctx);
         if let Some(caller) = &mut caller
             && let Err(rejection) = self.authorize(caller, &request, &responses)
         {
@@ -137,19 +106,14 @@ impl<E: KvEngine> BackupService<E> {
         let revoked = Caller::revoked(caller.as_ref());
         let this = self.clone();
         ctx.spawn(async move {
-            if let Some(hook) = &this.before_raw_scan
-                && request.get_is_raw_kv()
-            {
-                hook().await;
+            if request.get_is_raw_kv() {
+                (this.parts.before_raw_scan)().await;
             }
 
             let _slot = this.threads.acquire().await;
-            let throttle = this
-                .background
-                .as_ref()
-                .map(|it| it.throttle(request.get_context()));
+            let throttle = this.parts.background_limits.throttle(request.get_context());
             let work = serve(this.parts.clone(), this.storages, request, responses);
-            let work = throttle.unwrap_or_default().run(work);
+            let work = throttle.run(work);
             let work = async move {
                 select(pin!(revoked), pin!(work)).await;
             };

@@ -9,16 +9,14 @@
 //!    for a storage that the operator has listed.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
 
 use kvproto_messages::brpb::{StorageBackend, StorageBackend_oneof_backend as Backend};
-use runtime::Runtime;
 
 use crate::cloud::{azure, gcs};
 use crate::environment::Environment;
 use crate::local::Local;
-use crate::opener::{Opener, complete};
-use crate::{Error, ExternalStorage, Result, describe};
+use crate::opener::complete;
+use crate::{Error, Result, describe};
 
 /// The storages that requests may make a store use. The default allows all.
 #[derive(Clone, Debug, Default)]
@@ -31,35 +29,7 @@ pub struct Policy {
     pub data_dir: Option<PathBuf>,
 }
 
-/// Returns the opener for callers that have no runtime. Its threads run until the process ends.
-fn shared_opener() -> Result<&'static Opener> {
-    static OPENER: LazyLock<std::io::Result<Opener>> = LazyLock::new(|| {
-        let runtime = Runtime::system("storage", 1)?;
-        Ok(Opener::of_store(&runtime, None))
-    });
-
-    let opener = OPENER.as_ref();
-    opener.map_err(|error| Error::of_file("failed to start a thread", error))
-}
-
-/// Opens a storage without restrictions. An object store repeats a request for two minutes after a
-/// transient failure.
-pub fn open(backend: &StorageBackend) -> Result<Arc<dyn ExternalStorage>> {
-    match backend.has_local() {
-        true => Policy::default().open(backend),
-        false => shared_opener()?.open(backend),
-    }
-}
-
 impl Policy {
-    /// Opens a storage. Fails with [`Error::PermissionDenied`] if it is not allowed.
-    pub fn open(&self, backend: &StorageBackend) -> Result<Arc<dyn ExternalStorage>> {
-        match backend.has_local() {
-            true => Ok(Arc::new(self.open_local(backend)?)),
-            false => shared_opener()?.open_for_client(self, backend),
-        }
-    }
-
     pub(crate) fn open_local(&self, backend: &StorageBackend) -> Result<Local> {
         let path = Path::new(backend.get_local().get_path());
         let local = Local::open(path, self.data_dir.clone())?;
@@ -173,8 +143,10 @@ fn selects_other_identity(requested: &StorageBackend) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use runtime::Stepper;
+
     use super::*;
-    use crate::parse_url;
+    use crate::{Opener, Retry, parse_url};
 
     #[test]
     fn policy_allows_only_listed_storages_outside_the_data_directory() {
@@ -188,7 +160,9 @@ mod tests {
             allowed: vec![path("ok"), "http://127.0.0.1:1/bucket/ours".to_owned()],
             data_dir: Some(home.join("ok/data")),
         };
-        let open = |url: &str| policy.open(&parse_url(url).unwrap());
+        let runtime = Stepper::new(0).runtime();
+        let opener = Opener::new(Environment::of_process(), Retry::of_store(&runtime));
+        let open = |url: &str| opener.open_for_client(&policy, &parse_url(url).unwrap());
         let s3 = |place: &str| {
             format!("s3://{place}?endpoint=http://127.0.0.1:1&access-key=a&secret-access-key=b")
         };

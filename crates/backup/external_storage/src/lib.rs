@@ -14,7 +14,7 @@ mod retry;
 mod storage;
 mod url;
 
-pub use backend::{Policy, open};
+pub use backend::Policy;
 pub use cipher::{Cipher, IV_BYTES};
 pub use digest::{Sha256, sha256};
 pub use environment::Environment;

@@ -48,11 +48,8 @@ impl Opener {
 
     /// Creates the opener of a store. Its requests end when `stop` is triggered.
     #[must_use]
-    pub fn of_store(runtime: &Runtime, stop: Option<Shutdown>) -> Opener {
-        let retry = match stop {
-            Some(stop) => Retry::of_store(runtime).until(stop),
-            None => Retry::of_store(runtime),
-        };
+    pub fn of_store(runtime: &Runtime, stop: Shutdown) -> Opener {
+        let retry = Retry::of_store(runtime).until(stop);
 
         Opener::new(Environment::of_process(), retry)
     }

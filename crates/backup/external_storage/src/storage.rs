@@ -20,31 +20,10 @@ pub trait ExternalStorage: Send + Sync {
     fn delete(&self, name: &str) -> Result<()>;
 
     /// Returns the names of the objects directly in a directory, without its path and in any order.
-    fn list(&self, _directory: &str) -> Result<Vec<String>> {
-        Err(Error::Invalid(
-            "this storage cannot list its objects".to_owned(),
-        ))
-    }
+    fn list(&self, directory: &str) -> Result<Vec<String>>;
 
     /// Reads a part of an object. The result is shorter if the object ends earlier.
-    fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
-        let mut reader = self.open(name)?;
-        let mut bytes = Vec::new();
-
-        let mut offset = 0;
-        while offset < range.end
-            && let Some(chunk) = reader.next_chunk()?
-        {
-            let within = |bound: u64| bound.saturating_sub(offset).min(chunk.len() as u64) as usize;
-            bytes.extend(
-                chunk
-                    .get(within(range.start)..within(range.end))
-                    .unwrap_or_default(),
-            );
-            offset += chunk.len() as u64;
-        }
-        Ok(bytes)
-    }
+    fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>>;
 
     /// Writes a small object.
     fn write_all(&self, name: &str, bytes: &[u8]) -> Result<()> {

@@ -276,13 +276,19 @@ mod tests {
     use cluster_control::log_task::TaskName;
     use kvproto::brpb::StreamBackupTaskInfo;
 
+    use external_storage::{Environment, Opener, Retry};
+    use runtime::Stepper;
+
     use super::*;
 
     #[test]
     fn store_rejects_a_bare_mount_point_as_the_destination() {
         let mount_point = tempfile::tempdir().unwrap();
         let backend = external_storage::parse_url(mount_point.path().to_str().unwrap()).unwrap();
-        let storage = external_storage::open(&backend).unwrap();
+        let retry = Retry::new(&Stepper::new(0).runtime(), Default::default());
+        let storage = Opener::new(Environment::of_process(), retry)
+            .open(&backend)
+            .unwrap();
 
         let mut info = StreamBackupTaskInfo::default();
         info.set_storage(backend);

@@ -100,7 +100,7 @@ impl<E: KvEngine> LogBackup<E> {
         let hub = parts.hub.parts();
         let shared = Arc::new(Shared {
             store_id: hub.engine.store_id(),
-            storages: Opener::of_store(&hub.runtime, Some(parts.shutdown.clone())),
+            storages: Opener::of_store(&hub.runtime, parts.shutdown.clone()),
             settings: Mutex::new(settings),
             state: Mutex::default(),
             parts,

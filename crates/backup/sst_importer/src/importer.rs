@@ -1,8 +1,8 @@
 //! The state of a store's imports, the admission of their calls, and the checks before an ingest.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use raftkv::RaftEngine;
 use raftstore::{SstId, StagedSsts};
 use resource_control::{BackgroundLimits, Throttle};
-use runtime::{Instant, Runtime};
+use runtime::{Instant, Runtime, Shutdown};
 use tokio::sync::Semaphore;
 use txn_types::KeyRange;
 
@@ -26,8 +26,6 @@ use crate::sst_builder::Target;
 /// Calls beyond this many are rejected. They cannot wait: a client writes to all replicas in turn,
 /// so two clients could wait for each other.
 const STREAMS_MAX: usize = 128;
-/// The threads of [`Importer::new`] for downloads and scans for duplicates.
-pub const DEFAULT_THREADS: usize = 4;
 /// Import mode ends this long after the last request for it.
 const IMPORT_MODE_TIME: Duration = Duration::from_secs(600);
 /// The longest suspension or speed limit that a request can ask for.
@@ -48,6 +46,14 @@ pub struct ImporterParts<E: KvEngine> {
     pub policy: Policy,
     /// Runs before a file is staged. An error rejects the file.
     pub before_staging: Arc<dyn Fn() -> std::result::Result<(), String> + Send + Sync>,
+    /// Runs before each ingest is proposed.
+    pub before_ingest: Box<dyn Fn() + Send + Sync>,
+    /// The number of downloads and scans for duplicates that run at once. Further ones wait.
+    pub threads: usize,
+    /// The limits for the writes and downloads of background jobs.
+    pub background_limits: BackgroundLimits,
+    /// Ends the waits for an unavailable storage.
+    pub shutdown: Shutdown,
     /// Threads and timers.
     pub runtime: Runtime,
 }
@@ -62,9 +68,7 @@ pub(crate) struct Shared<E: KvEngine> {
     pub(crate) downloads: Semaphore,
     verifications: Semaphore,
     limiter: RateLimiter,
-    storages: OnceLock<Opener>,
-    background: Mutex<Option<BackgroundLimits>>,
-    before_ingest: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    storages: Opener,
     /// The download speed limit of each task, and when it ends.
     speed_limits: Mutex<BTreeMap<String, (u64, Option<Instant>)>>,
     suspended_until: Mutex<Option<Instant>>,
@@ -75,16 +79,11 @@ pub(crate) struct Shared<E: KvEngine> {
 impl<E: KvEngine> Importer<E> {
     /// Creates an importer, which starts no thread until it is called.
     pub fn new(parts: ImporterParts<E>) -> Self {
-        Importer::with_threads(parts, DEFAULT_THREADS)
-    }
+        let threads = parts.threads;
 
-    /// Like [`Importer::new`]. Downloads and scans for duplicates beyond `threads` wait.
-    pub fn with_threads(parts: ImporterParts<E>, threads: usize) -> Self {
         Importer(Arc::new(Shared {
             limiter: RateLimiter::new(&parts.runtime),
-            storages: OnceLock::new(),
-            background: Mutex::default(),
-            before_ingest: OnceLock::new(),
+            storages: Opener::of_store(&parts.runtime, parts.shutdown.clone()),
             parts,
             streams: Semaphore::new(STREAMS_MAX),
             downloads: Semaphore::new(threads),
@@ -95,43 +94,12 @@ impl<E: KvEngine> Importer<E> {
         }))
     }
 
-    /// Runs the writes and downloads of background jobs within `limits`.
-    #[must_use]
-    pub fn with_background_limits(self, limits: BackgroundLimits) -> Self {
-        *self.0.background.lock() = Some(limits);
-        self
-    }
-
-    /// Calls `hook` before each ingest is proposed. Only the first call has an effect.
-    #[must_use]
-    pub fn with_before_ingest(self, hook: impl Fn() + Send + Sync + 'static) -> Self {
-        self.0.before_ingest.get_or_init(|| Box::new(hook));
-        self
-    }
-
-    /// Stops waiting for an unavailable storage when `shutdown` is triggered. It has an effect only
-    /// before the first download.
-    #[must_use]
-    pub fn with_shutdown(self, shutdown: runtime::Shutdown) -> Self {
-        let create = || Opener::of_store(&self.0.parts.runtime, Some(shutdown));
-
-        self.0.storages.get_or_init(create);
-        self
-    }
-
     pub(crate) fn storages(&self) -> &Opener {
-        let create = || Opener::of_store(&self.0.parts.runtime, None);
-
-        self.0.storages.get_or_init(create)
+        &self.0.storages
     }
 
     pub(crate) fn throttle(&self, ctx: &Context) -> Throttle {
-        self.0
-            .background
-            .lock()
-            .as_ref()
-            .map(|it| it.throttle(ctx))
-            .unwrap_or_default()
+        self.0.parts.background_limits.throttle(ctx)
     }
 
     /// Runs blocking work on a thread of its own.
@@ -312,9 +280,7 @@ impl<E: KvEngine> Importer<E> {
             return Ok(Some(error));
         }
         let keys = self.verify_staged(&ssts).await?;
-        if let Some(hook) = self.0.before_ingest.get() {
-            hook();
-        }
+        (self.0.parts.before_ingest)();
 
         // Clients probe for backpressure with an empty request, which has no context.
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));

@@ -12,4 +12,4 @@ mod sst_builder;
 mod unchanged;
 mod write;
 
-pub use importer::{DEFAULT_THREADS, Importer, ImporterParts};
+pub use importer::{Importer, ImporterParts};

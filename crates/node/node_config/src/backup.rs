@@ -64,9 +64,7 @@ pub struct ImportConfig {
 
 impl Default for ImportConfig {
     fn default() -> Self {
-        ImportConfig {
-            num_threads: sst_importer::DEFAULT_THREADS,
-        }
+        ImportConfig { num_threads: 4 }
     }
 }
 

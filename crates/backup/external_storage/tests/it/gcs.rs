@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use external_storage::{Error, open, parse_url};
+use external_storage::{Error, parse_url};
 use openssl::pkey::PKey;
 use openssl::rsa::Rsa;
 use serde_json::{Value, json};
 use test_tools::object_server::{ObjectServer, Response};
 
-use crate::{assert_round_trips, storage};
+use crate::{assert_round_trips, open, storage};
 
 /// Returns the key file of a service account, which signs its own tokens.
 fn service_account() -> Value {

@@ -8,8 +8,21 @@ mod gcs;
 mod s3;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use external_storage::{ExternalStorage, open, parse_url};
+use external_storage::{Environment, ExternalStorage, Opener, Result, Retry, parse_url};
+use kvproto_messages::brpb::StorageBackend;
+use runtime::Runtime;
+
+fn open(backend: &StorageBackend) -> Result<Arc<dyn ExternalStorage>> {
+    let runtime = Runtime::system("storage", 1).unwrap();
+
+    Opener::new(
+        Environment::of_process(),
+        Retry::new(&runtime, Duration::from_mins(2)),
+    )
+    .open(backend)
+}
 
 fn storage(url: &str) -> Arc<dyn ExternalStorage> {
     open(&parse_url(url).unwrap()).unwrap()

@@ -1,10 +1,10 @@
 //! S3.
 
-use external_storage::{Error, open, parse_url};
+use external_storage::{Error, parse_url};
 use test_case::test_case;
 use test_tools::object_server::{ObjectServer, Response};
 
-use crate::{assert_round_trips, large_object, storage};
+use crate::{assert_round_trips, large_object, open, storage};
 
 const SECRET: &str = "secret-of-this-test";
 

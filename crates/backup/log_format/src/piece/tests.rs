@@ -5,6 +5,9 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use txn_types::{Write, WriteType};
 
+use external_storage::{Environment, Opener, Retry};
+use runtime::Stepper;
+
 use super::*;
 
 const OBJECT: &str = "v1/1.log";
@@ -44,7 +47,10 @@ impl Stored {
 
         let directory = TempDir::new().unwrap();
         let backend = external_storage::parse_url(directory.path().to_str().unwrap()).unwrap();
-        let storage = external_storage::open(&backend).unwrap();
+        let retry = Retry::new(&Stepper::new(0).runtime(), Default::default());
+        let storage = Opener::new(Environment::of_process(), retry)
+            .open(&backend)
+            .unwrap();
         storage.write_all(OBJECT, &bytes).unwrap();
 
         Stored {

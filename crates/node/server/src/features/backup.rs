@@ -33,13 +33,13 @@ pub(super) fn start(
         policy: context.storage_policy(),
         threads: config.backup.num_threads,
         part_bytes: config.backup.sst_max_size.0,
+        gate: Gate::of(&store.node.security),
+        background_limits: context.background_limits.clone(),
+        before_raw_scan: Box::new(settle_raw_writes),
+        shutdown: store.node.tasks_stop(),
         runtime: store.node.runtime.clone(),
     };
-    let backup = BackupService::new(parts)
-        .with_shutdown(store.node.tasks_stop())
-        .with_before_raw_scan(settle_raw_writes)
-        .with_gate(Gate::of(&store.node.security))
-        .with_background_limits(context.background_limits.clone());
+    let backup = BackupService::new(parts);
 
     let resized = backup.clone();
     let controller = &store.node.controller;

@@ -16,21 +16,22 @@ pub(super) fn start(
     let config = context.store.config;
     let node = context.store.node;
 
+    // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
+    let causal_ts = context.causal_ts.clone();
+
     let parts = ImporterParts {
         engine: context.store.regions.clone(),
         staged: staged_ssts.clone(),
         api_version: config.storage.format(),
         policy: context.storage_policy(),
         before_staging: format_mark::merge_hook(node.data_dir.path()),
+        before_ingest: Box::new(move || causal_ts.flush()),
+        threads: config.import.num_threads,
+        background_limits: context.background_limits.clone(),
+        shutdown: node.tasks_stop(),
         runtime: node.runtime.clone(),
     };
-
-    // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
-    let causal_ts = context.causal_ts.clone();
-    let importer = Importer::with_threads(parts, config.import.num_threads)
-        .with_before_ingest(move || causal_ts.flush())
-        .with_shutdown(node.tasks_stop())
-        .with_background_limits(context.background_limits.clone());
+    let importer = Importer::new(parts);
 
     let push = importer.clone();
     services.add(move || importer.service());

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use external_storage::{Environment, Opener, Retry};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
@@ -487,7 +488,12 @@ fn a_backup_passes_through_s3_and_no_log_has_the_secret() {
     assert_eq!(read(&target), expected);
 
     // An object of more than 8 MiB moves in several requests.
-    let storage = external_storage::open(&external_storage::parse_url(&url(SECRET)).unwrap());
+    let retry = Retry::new(
+        &runtime::Runtime::system("storage", 1).unwrap(),
+        std::time::Duration::from_mins(2),
+    );
+    let opener = Opener::new(Environment::of_process(), retry);
+    let storage = opener.open(&external_storage::parse_url(&url(SECRET)).unwrap());
     let (storage, large) = (storage.unwrap(), b"prime length.".repeat(1_400_000));
     storage.write_all("large", &large).unwrap();
     assert!(storage.read_all("large").unwrap() == Some(large));
