@@ -12,4 +12,4 @@ pub use duration::{InvalidDuration, ReadableDuration, duration_or_millis};
 pub use online::{ConfigChange, ConfigValue, Error, OnlineConfig, Result};
 pub use problem::ConfigProblem;
 pub use size::{InvalidSize, ReadableSize};
-pub use text::{parse_toml, read_text};
+pub use text::read_text;

@@ -379,7 +379,7 @@ fn read(path: &Path) -> anyhow::Result<(File, Vec<String>)> {
 }
 
 fn parse(text: &str) -> anyhow::Result<(File, Vec<String>)> {
-    let mut table: toml::Table = online_config::parse_toml(text).map_err(anyhow::Error::msg)?;
+    let mut table: toml::Table = text.parse()?;
     let replication = table.remove("replication-mode");
     let mode = replication
         .as_ref()

@@ -55,8 +55,10 @@ pub(crate) fn read(path: &Path) -> crate::Result<String> {
 
 /// Parses `text` on top of the defaults.
 pub(crate) fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
-    let file = online_config::parse_toml(text)
-        .map_err(|error| vec![Problem::new("(file)", "(text)", format!("TOML: {error}"))])?;
+    let file = text.parse::<Table>().map_err(|error| {
+        let reason = format!("TOML: {}", error.to_string().trim_end());
+        vec![Problem::new("(file)", "(text)", reason)]
+    })?;
     let defaults = Table::try_from(Config::default())
         .map_err(|error| vec![Problem::new("(defaults)", "(built in)", error.to_string())])?;
     let known = leaves(&defaults);
