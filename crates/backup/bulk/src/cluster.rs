@@ -5,17 +5,10 @@ use client::ToolClient;
 use cluster_control::settings::settings_of;
 use futures::executor::block_on;
 use kvproto::metapb::Store;
-use pd_client::PdClient as _;
+use pd_client::{PdClient as _, may_have_tikv_store};
 
 use crate::keys::Keys;
 use crate::{Error, KeyKind, Monitor, Result};
-
-/// The protocol revision from which a replica that lacks an ingested file gets a snapshot. TiKV
-/// panics instead.
-const REVISION_WITH_INGEST: u32 = 3;
-
-/// The protocol revision from which stores compute digests.
-const REVISION_WITH_DIGESTS: u32 = 4;
 
 /// A connection to a cluster, on which jobs run.
 pub struct Cluster {
@@ -108,20 +101,17 @@ impl Cluster {
     }
 
     pub(crate) fn computes_digests(&self) -> bool {
-        self.has_revision(REVISION_WITH_DIGESTS)
+        !may_have_tikv_store(&self.stores)
     }
 
-    /// Both came with one revision. A store also confirms each file that it stages so.
+    /// A store that stages a file unchanged also confirms it.
     pub(crate) fn stages_unchanged_files(&self) -> bool {
-        self.has_revision(REVISION_WITH_DIGESTS)
+        !may_have_tikv_store(&self.stores)
     }
 
+    /// A replica that lacks an ingested file gets a snapshot. TiKV panics instead.
     pub(crate) fn ingests_with_a_quorum(&self) -> bool {
-        self.has_revision(REVISION_WITH_INGEST)
-    }
-
-    fn has_revision(&self, wanted: u32) -> bool {
-        pd_client::have_revision(&self.stores, wanted)
+        !may_have_tikv_store(&self.stores)
     }
 }
 

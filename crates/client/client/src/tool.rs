@@ -8,7 +8,7 @@ use grpcio::{Channel, Environment};
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
-use pd_client::{PdClient as _, RpcClient, have_revision};
+use pd_client::{PdClient as _, RpcClient, may_have_tikv_store};
 use runtime::Runtime;
 use security::{Dial, Recipient, Security};
 use txn_types::{KeyRange, TimeStamp};
@@ -156,12 +156,12 @@ impl ToolClient {
         Ok(enabled.map(KeyspaceMeta::get_id).collect())
     }
 
-    /// Returns whether all stores have this revision of the protocol, or a later one.
-    pub async fn has_revision(&self, revision: u32) -> Result<bool> {
+    /// Returns whether the cluster may have a TiKV store.
+    pub async fn may_have_tikv_store(&self) -> Result<bool> {
         let excludes_tombstones = true;
         let stores = self.pd.get_all_stores(excludes_tombstones).await;
 
-        Ok(have_revision(&stores.map_err(pd_is_unavailable)?, revision))
+        Ok(may_have_tikv_store(&stores.map_err(pd_is_unavailable)?))
     }
 
     /// Opens a new connection to the store or the PD member with this id.

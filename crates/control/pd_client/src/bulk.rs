@@ -125,12 +125,17 @@ pub(crate) fn no_header() -> &'static pdpb::ResponseHeader {
     pdpb::ResponseHeader::default_instance()
 }
 
-/// Returns whether all `stores` have this revision of the protocol, or a later one. A store appends
-/// it to its version, as in `8.5.5+raft.4`.
+/// Returns whether one of `stores` may be TiKV. A store of ours appends the revision of its protocol
+/// to its version, as in `8.5.5+raft.5`. One of an earlier revision has not been upgraded and
+/// started yet, and counts as TiKV.
 #[must_use]
-pub fn have_revision(stores: &[metapb::Store], wanted: u32) -> bool {
-    stores.iter().all(|store| {
+pub fn may_have_tikv_store(stores: &[metapb::Store]) -> bool {
+    const REVISION_MIN: u32 = 5;
+
+    stores.iter().any(|store| {
         let suffix = store.get_version().rsplit_once("+raft.");
-        suffix.is_some_and(|(_, revision)| revision.parse().unwrap_or(0) >= wanted)
+        let revision = suffix.and_then(|(_, revision)| revision.parse::<u32>().ok());
+
+        revision.is_none_or(|revision| revision < REVISION_MIN)
     })
 }

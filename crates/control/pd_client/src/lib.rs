@@ -17,7 +17,7 @@ mod rpc_client;
 mod tso_batcher;
 mod tso_stream;
 
-pub use bulk::have_revision;
+pub use bulk::may_have_tikv_store;
 pub use client::{BoxFuture, PdClient, ReconnectHandler, RegionHeartbeatHandler, RegionWithLeader};
 pub use config::Config;
 pub use error::{Error, Result, RpcCause};

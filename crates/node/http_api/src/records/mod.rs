@@ -26,11 +26,8 @@ pub(crate) use self::sweeper::{DeadlineQueue, Sweeper};
 use crate::call::Call;
 use crate::error::{Code, Result};
 
-/// An older store would show the records to clients, and copy them into backups.
-const REVISION_WITH_RESERVED_KEYS: u32 = 5;
-
-/// The stores are checked again after this time, because one may have been downgraded.
-const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The stores are checked again after this time, because a TiKV store may have joined.
+const STORES_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The limits on the records of each caller.
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +43,8 @@ pub(crate) struct Records {
     connection: Arc<ToolClient>,
     idempotency_ttl: Duration,
     quota: Quota,
-    /// When all stores were last found to have the revision.
-    revision_checked_at: Mutex<Option<Instant>>,
+    /// When the cluster was last found to have no TiKV store.
+    stores_checked_at: Mutex<Option<Instant>>,
 }
 
 impl Records {
@@ -56,24 +53,25 @@ impl Records {
             connection,
             idempotency_ttl: limits.idempotency_ttl,
             quota: Quota::new(limits.quota_bytes),
-            revision_checked_at: Mutex::new(None),
+            stores_checked_at: Mutex::new(None),
         }
     }
 
+    /// A TiKV store would show the records to clients, and copy them into backups.
     async fn require_upgraded_stores(&self, now: Instant) -> Result<()> {
-        let checked_at = *self.revision_checked_at.lock();
-        if checked_at.is_some_and(|time| now < time + REVISION_CHECK_INTERVAL) {
+        let checked_at = *self.stores_checked_at.lock();
+        if checked_at.is_some_and(|time| now < time + STORES_CHECK_INTERVAL) {
             return Ok(());
         }
 
         let connection = &self.connection;
-        if !connection.has_revision(REVISION_WITH_RESERVED_KEYS).await? {
+        if connection.may_have_tikv_store().await? {
             return Err(Code::Unavailable.because(
                 "a ttl or an Idempotency-Key works only after all stores have been upgraded",
             ));
         }
 
-        *self.revision_checked_at.lock() = Some(now);
+        *self.stores_checked_at.lock() = Some(now);
         Ok(())
     }
 }
