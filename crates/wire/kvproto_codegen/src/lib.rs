@@ -162,7 +162,7 @@ pub fn out_dir() -> Result<PathBuf> {
 }
 
 /// Marks the field accessors of the messages and the methods of the clients `#[inline]`. There are
-/// 17,000 of them and most are never called, so a caller compiles only those that it uses.
+/// thousands, and most are never called, so a caller compiles only those that it uses.
 fn with_inline_accessors(code: &str) -> String {
     code.replace("\n    pub fn ", "\n    #[inline]\n    pub fn ")
 }

@@ -27,10 +27,10 @@ fn compared(set: &FileDescriptorSet) -> Vec<Difference> {
 #[test]
 fn no_difference_over_all_packages() {
     let facts = facts();
-    assert_eq!(facts.packages.len(), 43);
-    assert!(facts.messages.len() > 1_000 && facts.services.len() > 30);
+    assert_eq!(facts.packages.len(), 30);
+    assert!(facts.messages.len() > 800 && facts.services.len() > 20);
     let rpcs: usize = facts.services.values().map(|rpcs| rpcs.len()).sum();
-    assert!(rpcs > 280, "{rpcs}");
+    assert!(rpcs > 240, "{rpcs}");
 
     let ours = Schema::of(&ours().file);
     assert_eq!(ours.packages, facts.packages);
@@ -214,8 +214,8 @@ const MUTANTS: &[Mutant] = &[
             .unwrap()
             .set_client_streaming(false);
     }),
-    mutant(Class::Wire, "service tsopb.TSO is missing", |set| {
-        file(set, "tsopb").service.clear();
+    mutant(Class::Wire, "service cdcpb.ChangeData is missing", |set| {
+        file(set, "cdcpb").service.clear();
     }),
     mutant(Class::Wire, "message metapb.Region is missing", |set| {
         file(set, "metapb").set_package("meta".to_owned());

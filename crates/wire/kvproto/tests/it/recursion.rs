@@ -148,7 +148,7 @@ fn no_rpc_carries_protobufs_recursive_values() {
             .iter()
             .map(|file| file.service.len())
             .sum::<usize>()
-            > 30
+            > 20
     );
     assert_eq!(rpc_with_value(&set), None);
 }
