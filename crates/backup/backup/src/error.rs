@@ -89,11 +89,11 @@ impl From<engine_traits::Error> for Error {
 
 impl From<external_storage::Error> for Error {
     fn from(error: external_storage::Error) -> Error {
-        let message = error.to_string();
+        use external_storage::Error::{Stopped, Unavailable};
 
-        match external_storage::is_unavailable(&message) {
-            true => Error::StorageUnavailable(message),
-            false => Error::Failed(message),
+        match error {
+            Unavailable(message) | Stopped(message) => Error::StorageUnavailable(message),
+            other => Error::Failed(other.to_string()),
         }
     }
 }
@@ -118,13 +118,10 @@ mod tests {
 
     #[test]
     fn outage_of_the_storage_does_not_make_br_give_up() {
-        let repeats =
-            |message: &str| Error::from(external_storage::Error::Io(message.into())).repeats();
+        let outage = external_storage::Error::Unavailable("503".to_owned());
+        assert_eq!(Error::from(outage).repeats(), 1);
 
-        assert_eq!(
-            repeats("the storage is unavailable (timeout after 2m): 503"),
-            1
-        );
-        assert_eq!(repeats("400 Bad Request"), FATAL_REPEATS);
+        let failure = external_storage::Error::Io("400 Bad Request".to_owned());
+        assert_eq!(Error::from(failure).repeats(), FATAL_REPEATS);
     }
 }

@@ -1,7 +1,7 @@
 //! The errors of a job, and the failures of one attempt within it.
 
 use client::{Rejection, RejectionKind};
-use external_storage::{is_unavailable, was_stopped};
+use external_storage::is_unavailable;
 use grpcio::RpcStatusCode;
 use kvproto::errorpb;
 use txn_types::TimeStamp;
@@ -97,9 +97,9 @@ impl From<Rejection> for Error {
 
 impl From<external_storage::Error> for Error {
     fn from(error: external_storage::Error) -> Error {
-        match was_stopped(&error) {
-            true => Error::Interrupted,
-            false => Error::Storage(error.to_string()),
+        match error {
+            external_storage::Error::Stopped(_) => Error::Interrupted,
+            other => Error::Storage(other.to_string()),
         }
     }
 }

@@ -17,6 +17,13 @@ pub enum Error {
     /// The storage, the name or the key is invalid or not supported. A retry cannot help.
     #[error("{0}")]
     Invalid(String),
+    /// A transient failure has lasted for longer than the retries. A later request may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The signal of [`Retry::until`](crate::Retry::until) has ended the request. To the client of
+    /// a store it reads like `Unavailable`, so that the client asks again.
+    #[error("{0}")]
+    Stopped(String),
     /// Any other failure, after the retries of the backend.
     #[error("{0}")]
     Io(String),

@@ -21,6 +21,6 @@ pub use environment::Environment;
 pub use error::{Error, Result};
 pub use opener::Opener;
 pub use rate_limiter::RateLimiter;
-pub use retry::{Retry, is_unavailable, was_stopped};
+pub use retry::{Retry, is_unavailable};
 pub use storage::{CHUNK_BYTES, ExternalStorage, ObjectReader, ObjectWriter, read_chunk};
 pub use url::{describe, parse_url};

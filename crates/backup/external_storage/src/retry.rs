@@ -3,7 +3,7 @@
 //! An outage is survived on two levels:
 //!
 //! 1. A store repeats a request for two minutes. It then gives up its thread, and returns
-//!    an error for which [`is_unavailable`] holds.
+//!    [`Error::Unavailable`].
 //! 2. BR and `tikv-ctl` recognize that error by its text, and send their request again.
 
 use std::pin::pin;
@@ -25,27 +25,23 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the message of a transient failure.
 const UNAVAILABLE: &str = "the storage is unavailable";
-/// Ends the message of a request that was stopped.
-const STOPPED: &str = "the process is stopping";
 
-/// Returns whether an error message, which may come from a store, reports a transient failure.
+/// Returns whether the error message in the response of a store reports a transient failure.
 #[must_use]
 pub fn is_unavailable(message: &str) -> bool {
     message.starts_with(UNAVAILABLE)
 }
 
-/// Returns whether a request has ended because of the signal of [`Retry::until`].
-#[must_use]
-pub fn was_stopped(error: &Error) -> bool {
-    matches!(error, Error::Io(message) if is_unavailable(message) && message.ends_with(STOPPED))
-}
-
 /// Returns the error for a transient failure that has lasted for `waited`.
 pub(crate) fn unavailable(waited: Duration, cause: &str) -> Error {
+    Error::Unavailable(outage_message(waited, cause))
+}
+
+fn outage_message(waited: Duration, cause: &str) -> String {
     let waited = humantime::format_duration(Duration::from_secs(waited.as_secs()));
 
     // BR repeats a request if the message contains "timeout after".
-    Error::Io(format!("{UNAVAILABLE} (timeout after {waited}): {cause}"))
+    format!("{UNAVAILABLE} (timeout after {waited}): {cause}")
 }
 
 /// The failure of one attempt.
@@ -123,7 +119,13 @@ impl Retry {
 
         let began = self.runtime.clock.now();
         match select(pin!(stop.wait()), pin!(self.repeat(attempt))).await {
-            Either::Left(_) => Err(unavailable(self.runtime.clock.now() - began, STOPPED)),
+            Either::Left(_) => {
+                let waited = self.runtime.clock.now() - began;
+                Err(Error::Stopped(outage_message(
+                    waited,
+                    "the process is stopping",
+                )))
+            }
             Either::Right((result, _)) => result,
         }
     }

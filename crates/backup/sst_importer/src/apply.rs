@@ -65,7 +65,9 @@ pub(crate) fn response(applied: std::result::Result<Range, Failure>) -> Result<A
 }
 
 fn is_transient(error: &external_storage::Error) -> bool {
-    matches!(error, external_storage::Error::Io(_))
+    use external_storage::Error::{Io, Stopped, Unavailable};
+
+    matches!(error, Io(_) | Unavailable(_) | Stopped(_))
 }
 
 impl<E: KvEngine> Importer<E> {

@@ -11,6 +11,9 @@ use grpcio::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// The end of the rejection of a request for another store. Other versions send the same text.
+pub(crate) const WRONG_RECIPIENT: &str = "responds at its address";
+
 /// The result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -23,9 +26,19 @@ pub enum Error {
     /// The server has rejected the request.
     #[error("{0}")]
     Rejected(String),
+    /// Another store responds at the address of the one that the request is for.
+    #[error("{0}")]
+    WrongRecipient(String),
     /// The server has not responded in time.
     #[error("{0}")]
     Unreachable(String),
+}
+
+impl Error {
+    /// Returns whether the addressed store itself has sent this error, and so is running.
+    pub fn is_from_recipient(&self) -> bool {
+        matches!(self, Error::Unimplemented | Error::Rejected(_))
+    }
 }
 
 impl From<grpcio::Error> for Error {
@@ -35,6 +48,9 @@ impl From<grpcio::Error> for Error {
         };
         match status.code() {
             RpcStatusCode::UNIMPLEMENTED => Error::Unimplemented,
+            RpcStatusCode::FAILED_PRECONDITION if status.message().ends_with(WRONG_RECIPIENT) => {
+                Error::WrongRecipient(status.message().to_owned())
+            }
             RpcStatusCode::FAILED_PRECONDITION => Error::Rejected(status.message().to_owned()),
             RpcStatusCode::DEADLINE_EXCEEDED => Error::Unreachable("timed out".to_owned()),
             _ => Error::Unreachable(status.message().to_owned()),

@@ -11,23 +11,10 @@ use parking_lot::Mutex;
 use security::{Dial, Recipient, Security};
 use serde::{Deserialize, Serialize};
 
+use crate::rpc::WRONG_RECIPIENT;
 use crate::{Error, Probe, ProbeRequest, Replicas, Result, Step, rpc};
 
 const PATH: &str = "/cluster_control.Store/Call";
-
-/// The end of the rejection of a request for another store. Other versions send the same text.
-const WRONG_RECIPIENT: &str = "responds at its address";
-
-impl Error {
-    /// Returns whether the addressed store itself has sent this error, and so is running.
-    pub fn is_from_recipient(&self) -> bool {
-        match self {
-            Error::Unimplemented => true,
-            Error::Rejected(reason) => !reason.ends_with(WRONG_RECIPIENT),
-            Error::Unreachable(_) => false,
-        }
-    }
-}
 
 /// A request to a store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

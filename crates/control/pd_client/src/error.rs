@@ -74,6 +74,9 @@ pub enum Error {
     /// The store's version is incompatible with the cluster's.
     #[error("incompatible version: {0}")]
     IncompatibleVersion(String),
+    /// PD does not know the store that has sent a heartbeat.
+    #[error("store not found: {0}")]
+    StoreNotFound(String),
     /// PD does not know the region.
     #[error("region not found: {0}")]
     RegionNotFound(String),
@@ -167,6 +170,9 @@ impl Error {
             ErrorType::INCOMPATIBLE_VERSION => Error::IncompatibleVersion(message),
             ErrorType::REGION_NOT_FOUND => Error::RegionNotFound(message),
             ErrorType::ENTRY_NOT_FOUND => Error::EntryNotFound(message),
+            _ if method == "StoreHeartbeat" && message.contains("not found") => {
+                Error::StoreNotFound(message)
+            }
             kind if method == "Bootstrap" && message.contains("ErrEtcdTxnConflict") => {
                 Error::BootstrapConflict { kind, message }
             }

@@ -266,9 +266,7 @@ impl<E: KvEngine> Heartbeats<E> {
 
     async fn send_store_heartbeat(&self, stats: pdpb::StoreStats) {
         let mut result = self.pd.store_heartbeat(stats.clone()).await;
-        if let (Err(pd_client::Error::Refused { message, .. }), Some(store)) =
-            (&result, &self.registered)
-            && message.contains("not found")
+        if let (Err(pd_client::Error::StoreNotFound(_)), Some(store)) = (&result, &self.registered)
             && self.pd.put_store(store.clone()).await.is_ok()
         {
             tracing::warn!("PD did not know this store, registered again");

@@ -8,7 +8,7 @@ use test_tools::object_server::{ObjectServer, Response};
 
 use super::*;
 use crate::parse_url;
-use crate::retry::{is_unavailable, was_stopped};
+use crate::retry::is_unavailable;
 
 const KEYS: &str = "access-key=user&secret-access-key=secret";
 const OWN_KEYS: [(&str, &str); 3] = [
@@ -73,7 +73,7 @@ fn longer_outage_is_an_error_that_clients_retry_and_that_has_the_cause(
     let error = write(&opener(&[]), &s3(&server, KEYS)).unwrap_err();
 
     let message = error.to_string();
-    assert!(is_unavailable(&message) && !was_stopped(&error));
+    assert!(is_unavailable(&message) && matches!(error, crate::Error::Unavailable(_)));
     for words in ["timeout after 2m", "/bucket/p/name", cause] {
         assert!(message.contains(words), "{message}");
     }
@@ -106,7 +106,7 @@ fn stop_signal_ends_a_pause() {
 
     let written = write(&opener(&[]).with_retry(retry), &s3(&server, KEYS));
 
-    assert!(was_stopped(&written.unwrap_err()));
+    std::assert_matches!(written, Err(crate::Error::Stopped(_)));
 }
 
 #[test]

@@ -147,7 +147,9 @@ async fn probe_all(
                 Reach::Probed(Box::new(probe), ahead_ms)
             }
             Err(CallError::Unimplemented) => Reach::Running,
-            Err(CallError::Rejected(_) | CallError::Unreachable(_)) => Reach::Unreachable,
+            Err(
+                CallError::Rejected(_) | CallError::WrongRecipient(_) | CallError::Unreachable(_),
+            ) => Reach::Unreachable,
         };
     });
     join_all(probes.collect::<Vec<_>>()).await;

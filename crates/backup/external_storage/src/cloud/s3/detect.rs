@@ -9,13 +9,13 @@ use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector as _, HttpRequestBody};
 
 use super::{bucket_url, client_options, credentials_of, region_of};
-use crate::Result;
 use crate::cloud::call;
 use crate::cloud::failure::{find_cause, wrap};
 use crate::cloud::options::{check_name, invalid_options};
 use crate::cloud::transport::{Connector, Rejection, xml_text};
 use crate::environment::Environment;
-use crate::retry::{Retry, is_unavailable};
+use crate::retry::Retry;
+use crate::{Error, Result};
 
 /// A server that does not know object lock may respond with a status that looks transient.
 const OBJECT_LOCK_RETRY_TIME: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(crate) fn detect(config: &mut S3, environment: &Environment, retry: &Retry) 
         probe.other_region(config, &url)
     }) {
         Ok(Some(region)) => config.region = region,
-        Err(error) if is_unavailable(&error.to_string()) => return Err(error),
+        Err(error @ (Error::Unavailable(_) | Error::Stopped(_))) => return Err(error),
         Ok(None) | Err(_) => {}
     }
 
