@@ -31,7 +31,7 @@ pub enum Error {
 
 impl Error {
     /// Converts the error of an operation on the file `what`.
-    pub fn of_file(what: impl std::fmt::Display, error: &io::Error) -> Error {
+    pub(crate) fn of_file(what: impl std::fmt::Display, error: &io::Error) -> Error {
         let text = format!("{what}: {error}");
         match error.kind() {
             io::ErrorKind::NotFound => Error::NotFound(text),

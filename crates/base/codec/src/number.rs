@@ -5,9 +5,9 @@
 use crate::error::{Error, Result};
 
 /// Bytes of a fixed-width number.
-pub const U64_LEN: usize = 8;
+pub(crate) const U64_LEN: usize = 8;
 /// Maximum length of a variable-length 64-bit number: ceil(64 / 7).
-pub const MAX_VAR_LEN: usize = 10;
+pub(crate) const MAX_VAR_LEN: usize = 10;
 const _: () = assert!(MAX_VAR_LEN == 64_usize.div_ceil(7));
 
 const SIGN_BIT: u64 = 1 << 63;

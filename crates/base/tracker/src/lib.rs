@@ -44,14 +44,6 @@ pub struct Tracker {
     pub write: WriteDetail,
 }
 
-impl Tracker {
-    /// Returns the time since the request arrived, or zero if `now_ns` is earlier.
-    #[must_use]
-    pub fn elapsed_ns(&self, now_ns: u64) -> u64 {
-        now_ns.saturating_sub(self.begin_ns)
-    }
-}
-
 /// A tracker shared by all stages of a request. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct TrackerHandle(Arc<Mutex<Tracker>>);
@@ -97,7 +89,6 @@ mod tests {
         let tracker = clone.snapshot();
         assert_eq!(tracker.info, info);
         assert_eq!(tracker.time.wait_ns, 12);
-        assert_eq!((tracker.elapsed_ns(130), tracker.elapsed_ns(99)), (30, 0));
         handle.with(|tracker| tracker.scan.total_versions = 1);
         assert_eq!(tracker.scan.total_versions, 0, "a snapshot does not change");
     }

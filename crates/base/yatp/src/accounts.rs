@@ -2,20 +2,16 @@
 //! so memory does not grow with the number of ids ever seen: an account that is unused for two
 //! periods is dropped.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Instant;
 
 /// Levels of the feedback queue.
-pub const LEVELS: usize = 3;
+pub(crate) const LEVELS: usize = 3;
 
 /// A task moves to the next level when its running time reaches the bound of its level.
 pub const LEVEL_BOUNDS: [Duration; LEVELS - 1] =

@@ -10,7 +10,7 @@ mod stepped;
 mod unstarted;
 mod workers;
 
-pub use accounts::{LEVEL_BOUNDS, LEVELS};
+pub use accounts::LEVEL_BOUNDS;
 pub use mean_time::MeanTime;
 pub use pool::{Builder, Error, Pool, PoolClosed, Result};
 

@@ -84,7 +84,7 @@ impl MeanTime {
     }
 
     /// Returns the estimated time for `count` operations when `at_once` of them run in parallel.
-    pub fn of_many(&self, count: usize, at_once: usize) -> Duration {
+    pub(crate) fn of_many(&self, count: usize, at_once: usize) -> Duration {
         let total = u128::from(self.mean_ns.load(Ordering::Relaxed)) * count as u128;
         let wait = total / at_once.max(1) as u128;
         Duration::from_nanos(u64::try_from(wait).unwrap_or(u64::MAX))

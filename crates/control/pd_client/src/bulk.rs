@@ -125,9 +125,9 @@ pub(crate) fn no_header() -> &'static pdpb::ResponseHeader {
     pdpb::ResponseHeader::default_instance()
 }
 
-/// Returns whether one of `stores` may be TiKV. A store of ours appends the revision of its protocol
-/// to its version, as in `8.5.5+raft.5`. One of an earlier revision has not been upgraded and
-/// started yet, and counts as TiKV.
+/// Returns whether one of `stores` may be TiKV. A store of ours appends the revision of its
+/// protocol to its version, as in `8.5.5+raft.5`. One of an earlier revision has not been upgraded
+/// and started yet, and counts as TiKV.
 #[must_use]
 pub fn may_have_tikv_store(stores: &[metapb::Store]) -> bool {
     const REVISION_MIN: u32 = 5;

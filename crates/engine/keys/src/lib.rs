@@ -10,16 +10,15 @@ pub use data::{
     origin_end_key, origin_key,
 };
 pub use local::{
-    GC_PROGRESS_KEY, LOCAL_MAX_KEY, LOCAL_MIN_KEY, LOCAL_PREFIX, LOST_WRITES_PREFIX,
-    PREPARE_BOOTSTRAP_KEY, RECOVER_STATE_KEY, REGION_META_MAX_KEY, REGION_META_MIN_KEY,
-    REGION_RAFT_MAX_KEY, REGION_RAFT_MIN_KEY, SHORT_VOTE_GUARD_KEY, STORE_IDENT_KEY,
-    TRUSTED_PEER_ID_MIN_KEY, apply_state_key, decode_raft_log_key, decode_region_meta_key,
-    decode_region_raft_key, raft_log_key, raft_log_prefix, raft_state_key, region_meta_prefix,
-    region_raft_prefix, region_state_key, restored_version_key, snapshot_raft_state_key,
+    GC_PROGRESS_KEY, LOCAL_PREFIX, LOST_WRITES_PREFIX, PREPARE_BOOTSTRAP_KEY, REGION_META_MAX_KEY,
+    REGION_META_MIN_KEY, SHORT_VOTE_GUARD_KEY, STORE_IDENT_KEY, TRUSTED_PEER_ID_MIN_KEY,
+    apply_state_key, decode_raft_log_key, decode_region_meta_key, decode_region_raft_key,
+    raft_log_key, raft_state_key, region_meta_prefix, region_raft_prefix, region_state_key,
+    restored_version_key, snapshot_raft_state_key,
 };
 
 const _: () = assert!(
-    LOCAL_MAX_KEY[0] <= DATA_MIN_KEY[0],
+    local::LOCAL_MAX_KEY[0] <= DATA_MIN_KEY[0],
     "a local key inside the data range would be shipped with snapshots"
 );
 

@@ -7,10 +7,8 @@ use crate::{Error, Result};
 
 /// First byte of every local key.
 pub const LOCAL_PREFIX: u8 = 0x01;
-/// Smallest local key.
-pub const LOCAL_MIN_KEY: &[u8] = &[LOCAL_PREFIX];
 /// Exclusive upper bound of local keys.
-pub const LOCAL_MAX_KEY: &[u8] = &[LOCAL_PREFIX + 1];
+pub(crate) const LOCAL_MAX_KEY: &[u8] = &[LOCAL_PREFIX + 1];
 
 /// Identity of the store.
 ///
@@ -20,8 +18,6 @@ pub const STORE_IDENT_KEY: &[u8] = &[LOCAL_PREFIX, 0x01];
 /// The first region while the cluster is being bootstrapped. Used in the KV engine only: in the
 /// Raft log engine the same bytes are the prefix of region keys.
 pub const PREPARE_BOOTSTRAP_KEY: &[u8] = &[LOCAL_PREFIX, 0x02];
-/// State of a recovering store. Only servers with one engine per region write it.
-pub const RECOVER_STATE_KEY: &[u8] = &[LOCAL_PREFIX, 0x03];
 /// GC progress. TiKV does not write this key and ignores it.
 pub const GC_PROGRESS_KEY: &[u8] = &[LOCAL_PREFIX, 0x80];
 /// Present while no peer on the store has a vote guard that outlasts store liveness support. TiKV
@@ -37,10 +33,6 @@ pub const LOST_WRITES_PREFIX: &[u8] = &[LOCAL_PREFIX, 0x89];
 const REGION_RAFT_PREFIX: u8 = 0x02;
 const REGION_META_PREFIX: u8 = 0x03;
 
-/// Smallest key of a region's log and states.
-pub const REGION_RAFT_MIN_KEY: &[u8] = &[LOCAL_PREFIX, REGION_RAFT_PREFIX];
-/// Exclusive upper bound of the keys of region logs and states.
-pub const REGION_RAFT_MAX_KEY: &[u8] = &[LOCAL_PREFIX, REGION_RAFT_PREFIX + 1];
 /// Smallest key of a region's metadata.
 pub const REGION_META_MIN_KEY: &[u8] = &[LOCAL_PREFIX, REGION_META_PREFIX];
 /// Exclusive upper bound of region metadata keys.
@@ -87,7 +79,7 @@ pub fn region_meta_prefix(region_id: u64) -> [u8; PREFIX_LEN] {
 
 /// Returns the key prefix of a region's Raft log entries.
 #[must_use]
-pub fn raft_log_prefix(region_id: u64) -> [u8; ITEM_KEY_LEN] {
+pub(crate) fn raft_log_prefix(region_id: u64) -> [u8; ITEM_KEY_LEN] {
     item(REGION_RAFT_PREFIX, region_id, RAFT_LOG_SUFFIX)
 }
 
@@ -177,7 +169,6 @@ mod tests {
 
     #[test_case(STORE_IDENT_KEY, "0101"; "store ident")]
     #[test_case(PREPARE_BOOTSTRAP_KEY, "0102"; "prepare bootstrap")]
-    #[test_case(RECOVER_STATE_KEY, "0103"; "recover state")]
     #[test_case(&raft_log_key(1, 5), "01020000000000000001010000000000000005"; "log entry")]
     #[test_case(&raft_log_prefix(1), "0102000000000000000101"; "log prefix")]
     #[test_case(&raft_state_key(1), "0102000000000000000102"; "raft state")]
@@ -186,11 +177,8 @@ mod tests {
     #[test_case(&region_state_key(1), "0103000000000000000101"; "region state")]
     #[test_case(&region_raft_prefix(1), "01020000000000000001"; "region raft prefix")]
     #[test_case(&region_meta_prefix(1), "01030000000000000001"; "region meta prefix")]
-    #[test_case(REGION_RAFT_MIN_KEY, "0102"; "region raft min")]
-    #[test_case(REGION_RAFT_MAX_KEY, "0103"; "region raft max")]
     #[test_case(REGION_META_MIN_KEY, "0103"; "region meta min")]
     #[test_case(REGION_META_MAX_KEY, "0104"; "region meta max")]
-    #[test_case(LOCAL_MIN_KEY, "01"; "local min")]
     #[test_case(LOCAL_MAX_KEY, "02"; "local max")]
     fn bytes(key: &[u8], expected: &str) {
         assert_eq!(hex::encode(key), expected);

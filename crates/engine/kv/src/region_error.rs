@@ -27,7 +27,7 @@ pub fn region_not_found(region_id: u64) -> errorpb::Error {
 }
 
 /// Returns `MismatchPeerId`: the request addresses another peer than the one on this store.
-pub fn mismatch_peer_id(request_peer_id: u64, store_peer_id: u64) -> errorpb::Error {
+pub(crate) fn mismatch_peer_id(request_peer_id: u64, store_peer_id: u64) -> errorpb::Error {
     let mut error = with_message(format!(
         "mismatch peer id: request has {request_peer_id}, the store has {store_peer_id}"
     ));

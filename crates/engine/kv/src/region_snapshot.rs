@@ -138,7 +138,7 @@ impl<S> RegionSnapshot<S> {
     /// Sets the result of [`Snapshot::flashback_start_ts`], which otherwise comes from the region
     /// of the bounds.
     #[must_use]
-    pub fn with_flashback_start_ts(self, flashback_start_ts: TimeStamp) -> Self {
+    pub(crate) fn with_flashback_start_ts(self, flashback_start_ts: TimeStamp) -> Self {
         RegionSnapshot {
             flashback_start_ts,
             ..self

@@ -53,7 +53,7 @@ pub(crate) fn busy(reason: String) -> Failure {
 }
 
 /// Converts `error` into the error of a single pair, which has no field for region errors.
-pub fn pair_error(error: &Error, region_id: u64) -> KeyError {
+pub(crate) fn pair_error(error: &Error, region_id: u64) -> KeyError {
     match region_error(error, region_id) {
         Some(region_error) => abort(region_error.get_message().to_owned()),
         None => key_error(error),

@@ -106,11 +106,11 @@ impl<T> PerRpc<T> {
 }
 
 /// Duration of requests, by RPC.
-pub static GRPC_MSG_HISTOGRAM_STATIC: LazyLock<PerRpc<Histogram>> =
+pub(crate) static GRPC_MSG_HISTOGRAM_STATIC: LazyLock<PerRpc<Histogram>> =
     LazyLock::new(|| PerRpc::new(|handler| GRPC_MSG_HISTOGRAM.with_label_values(&[handler])));
 
 /// Failed requests, by RPC.
-pub static GRPC_MSG_FAIL_STATIC: LazyLock<PerRpc<IntCounter>> =
+pub(crate) static GRPC_MSG_FAIL_STATIC: LazyLock<PerRpc<IntCounter>> =
     LazyLock::new(|| PerRpc::new(|handler| GRPC_MSG_FAIL.with_label_values(&[handler])));
 
 /// Registers every series, so that a scrape shows them before the first request.

@@ -28,7 +28,7 @@ pub(crate) fn is_compatible(cluster: &Version, store: &Version) -> bool {
 
 /// Returns whether a store is of a release of this server that must not run beside today's.
 pub fn is_outdated(store: &Store) -> bool {
-    match revision_of(store) {
+    match revision_of(store.get_version()) {
         Some(_) => has_outdated_revision(store),
         // The releases before the first revision register no Git hash, and TiKV does.
         None => store.get_git_hash().is_empty(),
@@ -37,12 +37,17 @@ pub fn is_outdated(store: &Store) -> bool {
 
 /// Returns whether a store names a protocol revision that is too old.
 pub(crate) fn has_outdated_revision(store: &Store) -> bool {
-    revision_of(store).is_some_and(|revision| revision < REVISION_MIN)
+    revision_of(store.get_version()).is_some_and(|revision| revision < REVISION_MIN)
 }
 
-/// Returns the protocol revision that ends a store's version, as in `8.5.5+raft.5`.
-fn revision_of(store: &Store) -> Option<u32> {
-    let (_, revision) = store.get_version().split_once("+raft.")?;
+/// Returns whether a cluster version shows that all stores have today's protocol.
+pub fn has_current_revision(cluster_version: &str) -> bool {
+    revision_of(cluster_version).is_some_and(|revision| revision >= REVISION_MIN)
+}
+
+/// Returns the protocol revision that ends a version, as in `8.5.5+raft.5`.
+fn revision_of(version: &str) -> Option<u32> {
+    let (_, revision) = version.split_once("+raft.")?;
 
     revision.parse().ok()
 }

@@ -30,13 +30,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Returns how long a store may rely on the support for one heartbeat, counted from the time at
-    /// which it sent the heartbeat.
-    #[must_use]
-    pub fn lease_duration(&self) -> Duration {
-        self.lease_duration_of(self.support_duration)
-    }
-
+    /// Returns how long a store may rely on the support that one heartbeat has requested, counted
+    /// from the time at which it sent the heartbeat.
     pub(crate) fn lease_duration_of(&self, requested: Duration) -> Duration {
         requested.div_f64(1.0 + self.max_clock_drift)
     }

@@ -81,7 +81,7 @@ impl LogBatch {
 
     /// Consumes the batch and returns its changes with their region ids.
     #[must_use]
-    pub fn into_changes(self) -> Vec<(u64, LogChange)> {
+    pub(crate) fn into_changes(self) -> Vec<(u64, LogChange)> {
         self.changes
     }
 }

@@ -18,7 +18,6 @@ pub use identity::{CLUSTER_HEADER, ServiceIdentity};
 pub use link::{Frame, FrameDecoder, FrameError, LinkListener, ListenerOptions, fallbacks};
 pub use receiver::{
     InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox, SnapshotPart, queued_bytes,
-    snapshot_time_max,
 };
 pub use service::{RaftService, reject_stream};
 pub use store_liveness::{BYTES, liveness_service};

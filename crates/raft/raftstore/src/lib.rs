@@ -47,5 +47,5 @@ pub use protocol::store_version;
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
 pub use staged::{SstId, StagedSsts, TempFile};
 pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
-pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};
+pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult};
 pub use unapplied_puts::{PutVisitor, visit_unapplied_puts};

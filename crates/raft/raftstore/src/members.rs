@@ -14,7 +14,7 @@ pub fn on_store(region: &Region, store_id: u64) -> Option<&Peer> {
 
 /// Returns the peer of `region` with this id.
 #[must_use]
-pub fn by_id(region: &Region, peer_id: u64) -> Option<&Peer> {
+pub(crate) fn by_id(region: &Region, peer_id: u64) -> Option<&Peer> {
     let mut peers = region.get_peers().iter();
     peers.find(|peer| peer.get_id() == peer_id)
 }

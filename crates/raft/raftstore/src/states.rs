@@ -18,7 +18,7 @@ pub const INIT_LOG_INDEX: u64 = 5;
 
 /// Returns the apply state of a region whose log is empty.
 #[must_use]
-pub fn initial_apply_state() -> RaftApplyState {
+pub(crate) fn initial_apply_state() -> RaftApplyState {
     let mut state = RaftApplyState::default();
     state.set_applied_index(INIT_LOG_INDEX);
     state.set_truncated_state(truncated_at(INIT_LOG_INDEX, INIT_LOG_TERM));
@@ -27,7 +27,7 @@ pub fn initial_apply_state() -> RaftApplyState {
 
 /// Returns the Raft state of a region whose log is empty.
 #[must_use]
-pub fn initial_raft_state() -> RaftLocalState {
+pub(crate) fn initial_raft_state() -> RaftLocalState {
     let mut state = RaftLocalState::default();
     state.mut_hard_state().term = INIT_LOG_TERM;
     state.mut_hard_state().commit = INIT_LOG_INDEX;

@@ -89,7 +89,7 @@ pub struct Grant {
 impl Grant {
     /// Returns whether the grant is limited to a keyspace or a prefix.
     #[must_use]
-    pub fn is_scoped(&self) -> bool {
+    pub(crate) fn is_scoped(&self) -> bool {
         self.keyspace.is_some() || self.prefix.is_some()
     }
 

@@ -61,9 +61,9 @@ pub enum Need {
 impl Need {
     pub const READ: Need = Need::OneOf(&[Role::Read]);
     pub const WRITE: Need = Need::OneOf(&[Role::Write]);
-    pub const FEED: Need = Need::OneOf(&[Role::Feed]);
+    pub(crate) const FEED: Need = Need::OneOf(&[Role::Feed]);
     pub const BACKUP: Need = Need::OneOf(&[Role::Backup]);
-    pub const FEED_OR_BACKUP: Need = Need::OneOf(&[Role::Feed, Role::Backup]);
+    pub(crate) const FEED_OR_BACKUP: Need = Need::OneOf(&[Role::Feed, Role::Backup]);
     pub const MONITOR: Need = Need::OneOf(&[Role::Monitor]);
     pub const ADMIN: Need = Need::OneOf(&[Role::Admin]);
     pub const NODE: Need = Need::OneOf(&[Role::Node]);

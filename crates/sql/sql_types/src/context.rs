@@ -96,7 +96,7 @@ impl Context {
     }
 
     /// Returns whether a date may have a month or a day of zero.
-    pub fn allows_zero_in_date(&self) -> bool {
+    pub(crate) fn allows_zero_in_date(&self) -> bool {
         self.flags & ZERO_IN_DATE_ALLOWED != 0
     }
 

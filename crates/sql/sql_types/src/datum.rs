@@ -29,7 +29,7 @@ pub fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
 
 /// Takes an unsigned little-endian number of up to 8 bytes.
 #[inline]
-pub fn take_number(input: &mut &[u8], length: usize) -> Result<u64> {
+pub(crate) fn take_number(input: &mut &[u8], length: usize) -> Result<u64> {
     let bytes = take(input, length)?;
 
     Ok(bytes

@@ -12,25 +12,25 @@ pub mod code {
     pub const REGEXP: i32 = 1139;
     pub const ZLIB_DATA: i32 = 1259;
     pub const DATA_TRUNCATED: i32 = 1265;
-    pub const WRONG_VALUE: i32 = 1292;
+    pub(crate) const WRONG_VALUE: i32 = 1292;
     pub const PACKET_OVERFLOW: i32 = 1301;
-    pub const DIVISION_BY_ZERO: i32 = 1365;
+    pub(crate) const DIVISION_BY_ZERO: i32 = 1365;
     pub const DATA_TOO_LONG: i32 = 1406;
     pub const WRONG_VALUE_FOR_FUNCTION: i32 = 1411;
     pub const DATETIME_OVERFLOW: i32 = 1441;
     pub const DEPRECATED: i32 = 1681;
     pub const OUT_OF_RANGE: i32 = 1690;
     pub const INVALID_LOGARITHM: i32 = 3020;
-    pub const JSON_TEXT: i32 = 3140;
-    pub const JSON_PATH: i32 = 3143;
-    pub const JSON_PATH_WILDCARD: i32 = 3149;
-    pub const JSON_PATH_ROOT: i32 = 3153;
-    pub const JSON_TOO_DEEP: i32 = 3157;
+    pub(crate) const JSON_TEXT: i32 = 3140;
+    pub(crate) const JSON_PATH: i32 = 3143;
+    pub(crate) const JSON_PATH_WILDCARD: i32 = 3149;
+    pub(crate) const JSON_PATH_ROOT: i32 = 3153;
+    pub(crate) const JSON_TOO_DEEP: i32 = 3157;
     pub const JSON_NULL_KEY: i32 = 3158;
     pub const CANNOT_CONVERT: i32 = 3854;
     pub const CAST_TO_SIGNED: i32 = 8030;
     pub const CAST_TO_UNSIGNED: i32 = 8031;
-    pub const JSON_KEY_TOO_LONG: i32 = 8129;
+    pub(crate) const JSON_KEY_TOO_LONG: i32 = 8129;
 }
 
 /// Why a plan has failed. A message may quote user data, so it must not be logged.

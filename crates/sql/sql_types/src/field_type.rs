@@ -9,7 +9,7 @@ use crate::{Collation, Error, Result};
 /// MySQL's type codes.
 #[allow(missing_docs, reason = "the names are MySQL's")]
 pub mod tp {
-    pub const UNSPECIFIED: u8 = 0;
+    pub(crate) const UNSPECIFIED: u8 = 0;
     pub const TINY: u8 = 1;
     pub const SHORT: u8 = 2;
     pub const LONG: u8 = 3;
@@ -18,7 +18,7 @@ pub mod tp {
     pub const NULL: u8 = 6;
     pub const TIMESTAMP: u8 = 7;
     pub const LONGLONG: u8 = 8;
-    pub const INT24: u8 = 9;
+    pub(crate) const INT24: u8 = 9;
     pub const DATE: u8 = 10;
     pub const DURATION: u8 = 11;
     pub const DATETIME: u8 = 12;
@@ -33,7 +33,7 @@ pub mod tp {
     pub const TINY_BLOB: u8 = 249;
     pub const VAR_STRING: u8 = 253;
     pub const STRING: u8 = 254;
-    pub const GEOMETRY: u8 = 255;
+    pub(crate) const GEOMETRY: u8 = 255;
 }
 
 /// The flags of a type.
@@ -184,7 +184,7 @@ impl FieldType {
 
     /// Returns whether its integers are stored without a sign. YEAR has the flag, but a sign.
     #[inline]
-    pub fn is_stored_unsigned(&self) -> bool {
+    pub(crate) fn is_stored_unsigned(&self) -> bool {
         self.is_hybrid() || (self.has(flag::UNSIGNED) && self.tp != tp::YEAR)
     }
 

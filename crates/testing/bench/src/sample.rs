@@ -116,17 +116,17 @@ pub struct Sample {
 
 impl Sample {
     /// Returns the operations per second.
-    pub fn ops_per_second(&self) -> f64 {
+    pub(crate) fn ops_per_second(&self) -> f64 {
         per(self.ops as f64, self.seconds)
     }
 
     /// Returns the items per second.
-    pub fn items_per_second(&self) -> f64 {
+    pub(crate) fn items_per_second(&self) -> f64 {
         per(self.items as f64, self.seconds)
     }
 
     /// Returns the server's CPU time per operation, in microseconds.
-    pub fn server_cpu_us_per_op(&self) -> Option<f64> {
+    pub(crate) fn server_cpu_us_per_op(&self) -> Option<f64> {
         self.server_cpu_us.map(|cpu| per(cpu, self.ops as f64))
     }
 

@@ -3,8 +3,8 @@
 use coprocessor::{DAG, Job, JobOptions};
 use protobuf::Message as _;
 use runtime::{Rng, Stepper};
-use sql_types::Json;
-use sql_types::json::Path;
+use sql_types::json::{JsonRef, Path, select};
+use sql_types::{Json, Meter};
 use tipb::{ColumnInfo, DAGRequest, EncodeType, ExecType, SelectResponse};
 
 use crate::input::Input;
@@ -93,9 +93,12 @@ pub fn sql_json(data: &[u8]) {
         let decoded = Json::decode(&stored).expect("an encoded document decodes");
         assert!(decoded.compare(&document).is_eq());
         assert_eq!(decoded.to_string(), document.to_string());
-        assert_eq!(decoded.encode(), Ok(stored));
+        assert_eq!(decoded.encode().as_ref(), Ok(&stored));
+
         if let Ok(path) = &path {
-            assert!(path.select(&document).len() <= 1 || path.is_multi_valued());
+            let selected = select(JsonRef::new(&stored), path, &mut Meter::new(usize::MAX));
+            let selected = selected.expect("an encoded document can be searched");
+            assert!(selected.len() <= 1 || path.is_multi_valued());
         }
     }
 }

@@ -19,4 +19,4 @@ pub use exprs::{print_expr, signatures_of};
 pub use function_script::{Block, Case, FunctionScript, Outcome, Select};
 pub use table::Table;
 pub use tokens::Literal;
-pub use values::{print_cell, print_value};
+pub use values::print_cell;

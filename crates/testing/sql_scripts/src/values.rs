@@ -92,7 +92,7 @@ pub fn print_cell(cell: Option<&[u8]>, field_type: &FieldType) -> String {
 }
 
 /// Writes a value as [`print_cell`] writes the text that TiDB would send for it.
-pub fn print_value(value: &Value<'_>, field_type: &FieldType) -> String {
+pub(crate) fn print_value(value: &Value<'_>, field_type: &FieldType) -> String {
     let cell = match value {
         Value::Null => return print_cell(None, field_type),
         Value::Int(number) if field_type.is_hybrid() => field_type.hybrid_text(*number as u64),

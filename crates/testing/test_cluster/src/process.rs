@@ -94,7 +94,7 @@ impl Process {
     }
 
     /// Fails if the log has [`complaints`](Self::complaints).
-    pub fn check_no_complaints(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_no_complaints(&self) -> anyhow::Result<()> {
         let complaints = self.complaints();
 
         ensure!(

@@ -321,13 +321,6 @@ impl TikvServer {
         Ok(())
     }
 
-    /// Like [`TikvServer::restart`], with the program and the settings of another builder.
-    pub async fn restart_as(&mut self, builder: ServerBuilder) -> anyhow::Result<()> {
-        self.builder = builder;
-
-        self.restart().await
-    }
-
     /// Copies the server's files into a new directory. The server should be stopped.
     pub fn copy_home(&self) -> anyhow::Result<TempDir> {
         let copy = TempDir::with_prefix("tikv-test-").context("create a directory")?;

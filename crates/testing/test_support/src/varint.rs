@@ -2,7 +2,7 @@
 //! messages on purpose.
 
 /// Appends a varint.
-pub fn put_varint(number: u64, to: &mut Vec<u8>) {
+pub(crate) fn put_varint(number: u64, to: &mut Vec<u8>) {
     codec::number::encode_var_u64(to, number);
 }
 
@@ -15,7 +15,7 @@ pub fn varint(number: u64) -> Vec<u8> {
 }
 
 /// Appends the tag of a field: its number and its wire type.
-pub fn put_tag(field: u32, wire_type: u32, to: &mut Vec<u8>) {
+pub(crate) fn put_tag(field: u32, wire_type: u32, to: &mut Vec<u8>) {
     put_varint(u64::from(field) << 3 | u64::from(wire_type), to);
 }
 

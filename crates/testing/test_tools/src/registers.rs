@@ -1,9 +1,9 @@
 //! A linearizability checker for one register, based only on what the clients observed.
 //!
 //! Every write has a unique value. A read must not return a rejected write, or a value that no
-//! client wrote. It must not return a stale write either: one that ended before a newer write began, if the newer write was known to
-//! have taken effect before the read began. This is linearizability as far as a single read can
-//! show.
+//! client wrote. It must not return a stale write either: one that ended before a newer write
+//! began, if the newer write was known to have taken effect before the read began. This is
+//! linearizability as far as a single read can show.
 
 use std::collections::BTreeMap;
 

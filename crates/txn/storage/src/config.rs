@@ -302,7 +302,7 @@ impl Config {
     }
 
     /// Returns the memory quota for in-flight requests, in bytes.
-    pub fn memory_quota_bytes(&self) -> usize {
+    pub(crate) fn memory_quota_bytes(&self) -> usize {
         bytes_or(self.memory_quota, MEMORY_QUOTA)
     }
 

@@ -42,7 +42,7 @@ pub type Value = Vec<u8>;
 
 /// Longest value that is kept inside a lock or write record; longer ones go to the default column
 /// family. Both formats store the length in one byte.
-pub const SHORT_VALUE_MAX_LEN: usize = 255;
+pub(crate) const SHORT_VALUE_MAX_LEN: usize = 255;
 const _: () = assert!(SHORT_VALUE_MAX_LEN == u8::MAX as usize);
 
 /// Returns whether `value` is stored inline in the lock and write records.

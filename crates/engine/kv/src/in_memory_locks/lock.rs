@@ -24,7 +24,7 @@ pub struct PessimisticLock {
 impl PessimisticLock {
     /// Converts it to the form stored in the lock column family.
     #[must_use]
-    pub fn to_lock(&self) -> Lock {
+    pub(crate) fn to_lock(&self) -> Lock {
         let primary = self.primary.to_vec();
         let mut lock = Lock::new(LockType::Pessimistic, primary, self.start_ts, self.ttl);
         lock.for_update_ts = self.for_update_ts;

@@ -193,7 +193,7 @@ impl DestroyQueue {
     }
 
     /// Records whether the engine rejects writes because the disk is full.
-    pub fn set_out_of_space(&self, is_out_of_space: bool) {
+    pub(crate) fn set_out_of_space(&self, is_out_of_space: bool) {
         self.0.lock().is_out_of_space = is_out_of_space;
     }
 

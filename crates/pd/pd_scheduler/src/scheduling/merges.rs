@@ -22,8 +22,6 @@ use crate::state::rules::Layout;
 
 /// The regions that one round looks at.
 const PAGE: usize = 4096;
-/// The protocol revision, as in `8.5.5+raft.2`, from which stores can merge.
-const MERGE_REVISION: u32 = 2;
 /// The length of `t` and a table id in an encoded key.
 const TABLE_PREFIX_BYTES: usize = 10;
 
@@ -35,12 +33,9 @@ pub(super) struct Merges {
     cursor: Vec<u8>,
 }
 
+/// PD schedules no merges while the cluster may have a TiKV store, which cannot cancel one.
 fn stores_can_merge(state: &PdState) -> bool {
-    let version = state.stores().cluster_version();
-    let revision = version
-        .split_once("+raft.")
-        .and_then(|(_, revision)| revision.parse().ok());
-    revision >= Some(MERGE_REVISION)
+    pd_core::version::has_current_revision(&state.stores().cluster_version())
 }
 
 /// Returns why no merge may join these regions, which are given in key order.

@@ -9,5 +9,5 @@ pub(crate) use messages::RaftReceiver;
 pub use messages::{InboxFull, RaftInbox, queued_bytes};
 pub(crate) use recipient::RecipientCheck;
 pub(crate) use revocation::unless_revoked;
-pub(crate) use snapshot::SnapshotReceiver;
-pub use snapshot::{SnapshotFiles, SnapshotInbox, SnapshotPart, snapshot_time_max};
+pub use snapshot::{SnapshotFiles, SnapshotInbox, SnapshotPart};
+pub(crate) use snapshot::{SnapshotReceiver, snapshot_time_max};

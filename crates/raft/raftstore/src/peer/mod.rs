@@ -182,7 +182,7 @@ impl<L: RaftLog> Peer<L> {
     /// Creates an uninitialized peer, which a message from another peer has caused and which waits
     /// for a snapshot. It may have existed and voted before a restart. The sender knew it as a
     /// member in `epoch`, so a peer with an older epoch cannot declare it removed.
-    pub fn uninitialized(
+    pub(crate) fn uninitialized(
         context: StoreContext<L>,
         region_id: u64,
         me: metapb::Peer,

@@ -43,7 +43,8 @@ use runtime::Instant;
 
 use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
-use crate::{RegionHasher, Result, StoreHooks, StoreMeta, hash_all_data, snapshot};
+use crate::tasks::hash_all_data;
+use crate::{RegionHasher, Result, StoreHooks, StoreMeta, snapshot};
 use append_limits::AppendLimits;
 use catch_up::CatchUpQueues;
 use claims::Claims;

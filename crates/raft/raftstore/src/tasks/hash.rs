@@ -19,7 +19,7 @@ pub type RegionHasher<S> =
 /// # Errors
 ///
 /// Fails if the data cannot be read.
-pub fn hash_all_data(view: &impl Iterable, region: &Region) -> engine_traits::Result<u32> {
+pub(crate) fn hash_all_data(view: &impl Iterable, region: &Region) -> engine_traits::Result<u32> {
     let mut hasher = crc32fast::Hasher::new();
     for cf in Cf::DATA {
         let mut within = IterOptions::between(

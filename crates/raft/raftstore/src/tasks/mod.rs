@@ -20,8 +20,8 @@ use crate::Result;
 pub(crate) use corrupt_files::DeleteCorruptFiles;
 pub(crate) use delete_entries::{EntryDeletion, FirstIndexes};
 pub(crate) use destroy::{Destroy, destroy_all};
-pub(crate) use hash::ComputeHash;
-pub use hash::{RegionHasher, hash_all_data};
+pub use hash::RegionHasher;
+pub(crate) use hash::{ComputeHash, hash_all_data};
 pub use log_write::LogWrite;
 pub(crate) use log_write::write_log;
 

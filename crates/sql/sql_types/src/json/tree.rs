@@ -64,7 +64,8 @@ impl Json {
     }
 
     /// Returns the elements of an array, or else the value as the only one.
-    pub fn into_elements(self) -> Vec<Json> {
+    #[cfg(test)]
+    pub(crate) fn into_elements(self) -> Vec<Json> {
         match self {
             Json::Array(elements) => elements,
             other => vec![other],

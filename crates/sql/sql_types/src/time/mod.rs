@@ -148,7 +148,7 @@ impl Time {
 
     /// Takes the form of rows and keys.
     #[inline]
-    pub fn from_packed(packed: u64) -> Time {
+    pub(crate) fn from_packed(packed: u64) -> Time {
         let months = PACKED_MONTHS.get(packed);
         let year_and_month = YEAR.bits_of(months / 13) | MONTH.bits_of(months % 13);
         let micros = MICROS.bits_of(PACKED_MICROS.get(packed));

@@ -180,7 +180,7 @@ impl Line {
 
     /// Returns the result relative to the goal. 1 is exactly the goal, and higher is better for
     /// both lower and upper bounds.
-    pub fn attainment(&self) -> Option<f64> {
+    pub(crate) fn attainment(&self) -> Option<f64> {
         let value = self.value?;
         let share = match self.target? {
             Target::AtLeast(goal) => value / goal,

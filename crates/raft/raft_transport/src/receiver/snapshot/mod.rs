@@ -61,7 +61,7 @@ pub trait SnapshotInbox: Send + Sync {
 }
 
 /// Returns the timeout for transferring a snapshot of `bytes` bytes.
-pub fn snapshot_time_max(bytes: u64) -> Duration {
+pub(crate) fn snapshot_time_max(bytes: u64) -> Duration {
     TIME_MIN.max(Duration::from_secs(bytes / RATE_MIN))
 }
 

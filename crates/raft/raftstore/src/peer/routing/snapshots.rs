@@ -99,7 +99,11 @@ impl<L: RaftLog> Peer<L> {
 impl<L: RaftLog> Peer<L> {
     /// Takes the files of a snapshot whose `MsgSnapshot` is stepped next. Fails if they do not
     /// match the message.
-    pub fn expect_snapshot(&mut self, snapshot: &Snapshot, files: SnapshotFiles) -> Result<()> {
+    pub(crate) fn expect_snapshot(
+        &mut self,
+        snapshot: &Snapshot,
+        files: SnapshotFiles,
+    ) -> Result<()> {
         self.incoming_snapshot
             .receive(&self.group.facts(), snapshot, files)
     }

@@ -74,10 +74,4 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let forced = reclaimed.map(|regions| self.force_compactions(&regions));
         unless_full(forced.map_err(Into::into)).map(drop)
     }
-
-    /// Reclaims all disk space of deleted entries. It rewrites the remaining entries, so there must
-    /// be few of them.
-    pub fn shrink_log(&self) -> Result<()> {
-        unless_full(self.context.log.reclaim_all().map_err(Into::into)).map(drop)
-    }
 }
