@@ -82,7 +82,7 @@ async fn ask(liveness: &Liveness, transport: &dyn Transport, runtime: &Runtime, 
             liveness.record_response(store_id);
             liveness.record_round_trip(store_id, number, (sent_at, now), response);
             let since = counted_since(sent_at, now);
-            liveness.handle_response_at(store_id, number, (since, now), response);
+            liveness.handle_response(store_id, number, since, now, response);
         }
         Err(HeartbeatError::Foreign) => liveness.mark_lacks_liveness(store_id),
         Err(HeartbeatError::Lost) => liveness.record_loss(store_id, runtime.clock.now()),

@@ -254,9 +254,16 @@ impl Liveness {
         store_id: u64,
         number: u64,
         sent_at: Instant,
-        response: HeartbeatResponse,
+        now: Instant,
+        mut response: HeartbeatResponse,
     ) {
+        // Support that has expired in transit is ignored: reported as new, it would give a
+        // partitioned leader more time before it steps down.
         let until = self.supported_until(store_id, number, sent_at);
+        if until <= now {
+            response.generation = 0;
+        }
+
         let mut state = self.state.lock();
         let is_new = state
             .received
@@ -268,22 +275,6 @@ impl Liveness {
         if is_new {
             self.notify();
         }
-    }
-
-    /// Like [`handle_response`](Self::handle_response), for a response that arrived at `now`.
-    /// Support that has expired in transit is ignored: reported as new, it would give a
-    /// partitioned leader more time before it steps down.
-    pub fn handle_response_at(
-        &self,
-        store_id: u64,
-        number: u64,
-        (sent_at, now): (Instant, Instant),
-        mut response: HeartbeatResponse,
-    ) {
-        if self.supported_until(store_id, number, sent_at) <= now {
-            response.generation = 0;
-        }
-        self.handle_response(store_id, number, sent_at, response);
     }
 
     fn supported_until(&self, store_id: u64, number: u64, sent_at: Instant) -> Instant {

@@ -107,7 +107,7 @@ use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests}
 ///     log: MemoryLog::default(),
 ///     config: Config::default(),
 ///     max_pending_bytes: 64 << 20,
-///     inbox: Inbox::new(64 << 20),
+///     inbox: Inbox::new(64 << 20, 1),
 ///     transport: Arc::new(Standalone),
 ///     split_ids: Arc::new(Standalone),
 ///     split: SplitConfig::default(),

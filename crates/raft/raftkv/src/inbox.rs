@@ -15,21 +15,14 @@ use crate::commands::{Command, CommandQueue};
 pub struct Inbox(CommandQueue);
 
 impl Inbox {
-    /// Creates an empty inbox. `max_bytes` limits the total size of all messages and requests
-    /// queued for the store's regions.
-    #[must_use]
-    pub fn new(max_bytes: usize) -> Self {
-        Inbox::with_shards(max_bytes, 1)
-    }
-
-    /// Like [`new`](Self::new), for a store that runs its regions on `shards` Raft threads. Each
-    /// gets an equal part of `max_bytes`.
+    /// Creates an inbox that holds up to `max_bytes`, for a store that runs its regions on `shards`
+    /// Raft threads. Each gets an equal part.
     ///
     /// # Panics
     ///
     /// Panics if `shards` is 0.
     #[must_use]
-    pub fn with_shards(max_bytes: usize, shards: usize) -> Self {
+    pub fn new(max_bytes: usize, shards: usize) -> Self {
         assert!(shards > 0, "a store has at least one Raft thread");
         Inbox(CommandQueue::new(max_bytes, shards))
     }

@@ -351,7 +351,7 @@ impl Cluster {
         }
         let incarnation = Incarnation(Arc::new(AtomicBool::new(true)));
         let (shards, pools) = self.sizes.threads(&self.rng);
-        let inbox = Inbox::with_shards(BYTES_MAX, shards);
+        let inbox = Inbox::new(BYTES_MAX, shards);
         let faster = self.rng.below(2 * DRIFT_MAX + 1) as i32 - DRIFT_MAX as i32;
         let process = self.stepper.process(faster);
         let runtime = process.runtime();

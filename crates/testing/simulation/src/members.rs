@@ -161,7 +161,7 @@ impl Group {
         let disks = &disks[&id];
         let faster = self.rng.below(2 * DRIFT_MAX + 1) as i32 - DRIFT_MAX as i32;
         let process = self.stepper.process(faster);
-        let (runtime, inbox) = (process.runtime(), Inbox::new(64 << 20));
+        let (runtime, inbox) = (process.runtime(), Inbox::new(64 << 20, 1));
         let alive = Arc::new(AtomicBool::new(true));
 
         // The remaining tasks of a crashed member may fail, because its directory is gone.

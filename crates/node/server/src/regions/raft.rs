@@ -53,7 +53,7 @@ pub(crate) fn start(parts: RegionParts<'_>) -> Result<RaftEngine<RocksEngine>> {
     let log = open_raft_log(&parts, &log_sizes)?;
 
     let (shards, pools) = config.raft_threads(sys::cpu_count());
-    let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
+    let inbox = Inbox::new(INBOX_BYTES_MAX, shards);
     let transport = NodeTransport {
         client: raft_client(&parts, Arc::new(inbox.clone())),
         events: parts.events,

@@ -214,7 +214,7 @@ impl<E: KvEngine> Running<E> {
         let data_files = &self.options.data_files;
         let log = DiskLog::open(&log, data_files).map_err(|error| failed(&error))?;
         let log = TimedLog::new(log, self.runtime.clock.clone(), WAL_FSYNC_SECONDS.clone());
-        let inbox = Inbox::new(INBOX_BYTES_MAX);
+        let inbox = Inbox::new(INBOX_BYTES_MAX, 1);
         let tracker = Arc::new(ReachabilityTracker {
             inbox: inbox.clone(),
             roster: Arc::clone(roster),

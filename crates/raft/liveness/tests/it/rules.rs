@@ -17,7 +17,7 @@ fn store(id: u64) -> Liveness {
 fn exchange(one: &Liveness, two: &Liveness, now: Instant) -> HeartbeatResponse {
     let heartbeat = one.next_heartbeat(2);
     let response = two.handle_heartbeat(&heartbeat, now);
-    one.handle_response(2, heartbeat.number, now, response);
+    one.handle_response(2, heartbeat.number, now, now, response);
     response
 }
 
@@ -68,7 +68,7 @@ fn support_that_expired_in_transit_is_not_reported_as_new() {
     for (sent_at, delay, is_new) in [(start, MS * 450, false), (start + MS * 500, MS * 400, true)] {
         let heartbeat = one.next_heartbeat(2);
         let support = two.handle_heartbeat(&heartbeat, sent_at);
-        one.handle_response_at(2, heartbeat.number, (sent_at, sent_at + delay), support);
+        one.handle_response(2, heartbeat.number, sent_at, sent_at + delay, support);
         assert_eq!(one.supporter(2, support).is_some(), is_new);
         assert_eq!(one.take_changes().changed.contains(&2), is_new);
     }

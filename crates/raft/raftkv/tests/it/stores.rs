@@ -213,7 +213,7 @@ pub(crate) fn parameters(
         log: disks.log,
         config,
         max_pending_bytes: 64 << 20,
-        inbox: Inbox::new(64 << 20),
+        inbox: Inbox::new(64 << 20, 1),
         transport: Arc::new(TestTransport {
             has_liveness: network.stores_with_liveness.contains(&store_id),
             network: Arc::downgrade(network),

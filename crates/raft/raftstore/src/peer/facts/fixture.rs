@@ -144,7 +144,7 @@ pub(in crate::peer) fn grant_support(
     let store_id = supporter.store_id();
     let heartbeat = supported.next_heartbeat(store_id);
     let support = supporter.handle_heartbeat(&heartbeat, now);
-    supported.handle_response(store_id, heartbeat.number, now, support);
+    supported.handle_response(store_id, heartbeat.number, now, now, support);
     support
 }
 

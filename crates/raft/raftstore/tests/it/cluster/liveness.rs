@@ -113,7 +113,7 @@ impl LivenessCluster {
                     continue;
                 }
                 let response = other.handle_heartbeat(&heartbeat, now);
-                one.handle_response(*to, heartbeat.number, now, response);
+                one.handle_response(*to, heartbeat.number, now, now, response);
             }
         }
         for (store_id, liveness) in &self.stores {
