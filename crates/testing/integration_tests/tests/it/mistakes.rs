@@ -1,11 +1,13 @@
 //! Servers started with the wrong data or address: each logs what to do, and the cluster is not
 //! affected.
 
+use kvproto::pdpb::{GetAllStoresRequest, PutStoreRequest};
 use tempfile::TempDir;
 use test_cluster::{Cluster, TikvServer};
 
 use crate::clients;
 use crate::failures::{commands, ctl, eventually, text};
+use crate::wire::{Wire, pd_client};
 
 async fn copy_of(server: &mut TikvServer) -> TempDir {
     server.stop().await.unwrap();
@@ -100,4 +102,39 @@ async fn data_of_another_cluster_and_a_duplicate_address_are_rejected() {
     let client = clients::transactional(&foreign).await;
     assert_eq!(clients::read(&client, "k").await.unwrap(), "theirs");
     ours.stop().await.unwrap();
+}
+
+/// Registers the running store anew, as release 0.1.1 did: without a revision and a Git hash.
+async fn register_as_old_release(server: &TikvServer) {
+    let pd = pd_client(server);
+    let cluster_id = Wire::connect(server).await.ctx().cluster_id;
+
+    let mut list = GetAllStoresRequest::default();
+    list.mut_header().set_cluster_id(cluster_id);
+    let mut store = pd.get_all_stores(&list).unwrap().take_stores().remove(0);
+    store.set_version("8.5.5".to_owned());
+    store.clear_git_hash();
+
+    let mut put = PutStoreRequest::default();
+    put.mut_header().set_cluster_id(cluster_id);
+    put.set_store(store);
+    let response = pd.put_store(&put).unwrap();
+    assert!(!response.get_header().has_error(), "{response:?}");
+}
+
+#[tokio::test]
+async fn server_names_a_running_store_that_is_too_old_and_starts_after_its_upgrade() {
+    let mut old = TikvServer::start().await.unwrap();
+    let pd = old.pd_address().to_string();
+    let start_new = || TikvServer::builder().pd_endpoints(&pd).start();
+
+    register_as_old_release(&old).await;
+    let name = format!("store 1 at {}", old.client_address());
+    assert_start_fails(start_new().await, &[&name, "upgrade all of them to 0.1.4"]);
+    assert_serves(&old, "beside").await;
+
+    // A store registers its version at each start.
+    old.stop().await.unwrap();
+    old.restart().await.unwrap();
+    start_new().await.unwrap();
 }
