@@ -248,7 +248,8 @@ impl Liveness {
         }
     }
 
-    /// Handles a store's response to heartbeat `number`, which was sent after `sent_at`.
+    /// Handles a store's response to heartbeat `number`, which was sent after `sent_at`. The
+    /// response has arrived at `now`.
     pub fn handle_response(
         &self,
         store_id: u64,

@@ -15,8 +15,8 @@ use crate::commands::{Command, CommandQueue};
 pub struct Inbox(CommandQueue);
 
 impl Inbox {
-    /// Creates an inbox that holds up to `max_bytes`, for a store that runs its regions on `shards`
-    /// Raft threads. Each gets an equal part.
+    /// Creates an empty inbox. `max_bytes` limits the total size of all messages and requests
+    /// queued for the store's regions. Each of the `shards` Raft threads gets an equal part.
     ///
     /// # Panics
     ///
