@@ -9,8 +9,8 @@
 //!    crash is below every timestamp allocated after it.
 //! 3. While the TSO runs, the physical part only grows. If the clock steps back, the TSO waits for
 //!    it. If the clock stalls, the physical part advances once half of the logical counter is used.
-//! 4. Only the tick moves the bound: it plans a [`BoundWrite`], the caller makes it durable without
-//!    holding the TSO's lock, and [`Tso::persisted`] applies it. Requests continue under the old
+//! 4. Only the tick moves the bound: it plans a `BoundWrite`, the caller makes it durable without
+//!    holding the TSO's lock, and `Tso::persisted` applies it. Requests continue under the old
 //!    bound meanwhile.
 //!
 //! A request that exhausts the logical counter moves on to the next millisecond. TTLs and GC read

@@ -47,7 +47,7 @@ impl PdState {
         }
     }
 
-    /// See [`GcState::plan_update`](crate::gc::GcState::plan_update).
+    /// See `GcState::plan_update`.
     pub fn plan_gc_update(
         &self,
         scope: u32,
@@ -59,7 +59,7 @@ impl PdState {
         Ok((self.with_copy(changes), reached))
     }
 
-    /// See [`GcState::plan_advance_txn`](crate::gc::GcState::plan_advance_txn).
+    /// See `GcState::plan_advance_txn`.
     pub fn plan_gc_advance_txn(
         &self,
         scope: u32,
@@ -71,7 +71,7 @@ impl PdState {
         Ok((self.with_copy(changes), advanced))
     }
 
-    /// See [`GcState::plan_service_update`](crate::gc::GcState::plan_service_update).
+    /// See `GcState::plan_service_update`.
     pub fn plan_gc_service(
         &self,
         scope: u32,
@@ -83,7 +83,7 @@ impl PdState {
         Ok((self.with_copy(changes), reply))
     }
 
-    /// See [`GcState::plan_delete_barrier`](crate::gc::GcState::plan_delete_barrier). For callers
+    /// See `GcState::plan_delete_barrier`. For callers
     /// that know only the service id: the barrier may be in the null keyspace or global.
     pub fn plan_gc_delete_service(&self, id: &str) -> Result<(Vec<Change>, Option<Barrier>)> {
         let (mut changes, scoped) = self

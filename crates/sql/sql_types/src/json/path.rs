@@ -67,7 +67,7 @@ pub struct Path {
     pub(super) legs: Vec<Leg>,
 }
 
-/// What [`Path::edit`] may do.
+/// What [`edit`](super::edit()) may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// Adds or replaces a value.
