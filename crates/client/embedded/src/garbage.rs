@@ -39,15 +39,8 @@ pub(crate) fn start(
     }
 
     let settings = Settings::new(&gc::Config::default());
-    let data = [Data::Transactions];
-    let collector = Collector::new(
-        engine.clone(),
-        published,
-        settings,
-        REGION_ID,
-        &data,
-        runtime,
-    );
+    let data = (REGION_ID, [Data::Transactions].as_slice());
+    let collector = Collector::new(engine.clone(), published, settings, data, runtime);
 
     // The collector polls at its start, and then only between passes.
     let has_polled = AtomicBool::new(false);

@@ -96,8 +96,8 @@ pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> kv::Re
 
     let engine = store.regions.kv_engine().clone();
     let worker = if let Some(kinds) = data::<F>() {
-        let region_id = store.identity.region.get_id();
-        let collector = Collector::new(engine, safe_point, settings, region_id, kinds, runtime);
+        let data = (store.identity.region.get_id(), kinds);
+        let collector = Collector::new(engine, safe_point, settings, data, runtime);
 
         let pd = store.dyn_pd();
         let format = store.config.storage.format();

@@ -39,7 +39,7 @@ pub(crate) fn remove(
         ..gc::Config::default()
     });
     let data: &[Data] = &[Data::Transactions];
-    let collector = Collector::new(engine, safe_point, settings, 0, data, runtime);
+    let collector = Collector::new(engine, safe_point, settings, (0, data), runtime);
     let source = move || {
         let fetched = cluster.upgrade().and_then(|it| it.pd.safe_point());
         async move { fetched.ok_or("no PD leader") }

@@ -175,8 +175,7 @@ impl<E: KvEngine> Collector<E> {
         engine: E,
         safe_point: SafePoint,
         settings: Settings,
-        region: u64,
-        data: &[Data],
+        (region, data): (u64, &[Data]),
         runtime: &Runtime,
     ) -> Self {
         let mut collector = Collector {

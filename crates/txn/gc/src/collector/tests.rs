@@ -29,7 +29,7 @@ fn idle_store_is_not_scanned() {
     let safe_point = SafePoint::default();
     let runtime = stepper.runtime();
     let data = [Data::Transactions];
-    let mut collector = Collector::new(engine.clone(), safe_point, settings, 1, &data, &runtime);
+    let mut collector = Collector::new(engine.clone(), safe_point, settings, (1, &data), &runtime);
     let (_trigger, stop) = shutdown_pair();
     let collect = |collector: &mut Collector<MemEngine>| {
         collector.collect(&stop).now_or_never().unwrap().unwrap();
@@ -70,7 +70,7 @@ fn completed_pass_is_not_repeated_after_a_restart() {
         let data = [Data::Transactions];
         let safe_point = SafePoint::default();
         let mut collector =
-            Collector::new(engine.clone(), safe_point, settings, 1, &data, &runtime);
+            Collector::new(engine.clone(), safe_point, settings, (1, &data), &runtime);
         let update_safe_point = |ts: &u64| {
             collector.update_safe_point(&TimeStamp::new(*ts).into());
             let due = collector.due();
@@ -142,7 +142,7 @@ impl LetteredRanges {
         let data = [Data::Transactions];
 
         LetteredRanges {
-            collector: Collector::new(engine, SafePoint::default(), settings, 1, &data, runtime),
+            collector: Collector::new(engine, SafePoint::default(), settings, (1, &data), runtime),
             compactions,
             next_letter: b'a',
         }

@@ -51,8 +51,7 @@ impl Scene {
             engine.clone(),
             safe_point.clone(),
             settings.clone(),
-            1,
-            &data,
+            (1, &data),
             &runtime,
         );
         let (given, polls) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -341,12 +340,12 @@ fn collector_stops_in_the_middle_of_a_pass() {
 fn collector_stops_while_the_safe_point_source_hangs() {
     let stepper = Stepper::new(1);
     let (runtime, settings) = (stepper.runtime(), Settings::new(&Config::default()));
+    let data = (1, &[Data::Transactions][..]);
     let collector = Collector::new(
         MemEngine::new(),
         SafePoint::default(),
         settings,
-        1,
-        &[Data::Transactions],
+        data,
         &runtime,
     );
     let (stop, stopped) = shutdown_pair();

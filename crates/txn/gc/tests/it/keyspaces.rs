@@ -89,8 +89,7 @@ fn the_collector_follows_the_safe_point_of_each() {
         engine.clone(),
         safe_point.clone(),
         Settings::new(&Config::default()),
-        1,
-        &[Data::Transactions],
+        (1, &[Data::Transactions]),
         &runtime,
     );
     let current = given.clone();
