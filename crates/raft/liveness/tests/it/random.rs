@@ -75,7 +75,7 @@ impl Pair {
                 }
             }
             Message::HeartbeatResponse(..) if self.rng.chance(1, 5) => {}
-            Message::HeartbeatResponse(number, sent_at, sent_at, response) => {
+            Message::HeartbeatResponse(number, sent_at, response) => {
                 one.record_round_trip(2, number, (sent_at, here), response);
                 one.handle_response(2, number, sent_at, sent_at, response);
                 one.expire(here);
