@@ -356,6 +356,73 @@ fn node_starts_before_its_region_has_a_leader() {
     cluster.end(pd_server);
 }
 
+/// A node that rejects clients still exchanges Raft messages. So a write that it has admitted
+/// completes, even if its quorum returns only during the shutdown.
+#[test]
+fn admitted_write_is_replicated_during_the_shutdown() {
+    let (pd_server, mut cluster) = start_pd();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let start = |data_dir: &Path| {
+        let mut config = quick(data_dir);
+        config.pd.endpoints = pd_server.client_urls().to_vec();
+        config.server.graceful_shutdown_timeout = ReadableDuration(TIMEOUT);
+
+        // The leader must not step down while its followers are away.
+        config.raftstore.store_liveness = false;
+        config.raftstore.raft_election_timeout_ticks = 1000;
+
+        Node::start(config).unwrap()
+    };
+
+    for dir in &dirs {
+        cluster.nodes.push(Some(start(dir.path())));
+    }
+    cluster.until_replicated();
+    cluster.put(b"k", b"before");
+
+    // The first node has founded the region, and nothing has moved its leader.
+    let (leader, context) = cluster.leader_route().unwrap();
+    let leader_store_id = leader.identity().store_id;
+    let leader = cluster.nodes.remove(0).unwrap();
+    assert_eq!(leader.identity().store_id, leader_store_id);
+
+    cluster.nodes.drain(..).flatten().for_each(stop);
+
+    let last_index = || {
+        let path = format!("/region/{}", context.get_region_id());
+        let (_, body) = http_get(leader.addrs().status.unwrap(), &path);
+        let page: serde_json::Value = serde_json::from_str(&body).unwrap();
+        page["raft_log"]["last_index"].as_u64().unwrap()
+    };
+    let index_before = last_index();
+
+    let mut request = RawPutRequest::default();
+    request.set_context(context.clone());
+    request.set_key(b"k".to_vec());
+    request.set_value(b"admitted".to_vec());
+
+    let client = client(&leader);
+    let write = client.raw_put_async(&request).unwrap();
+    retried(&cluster.runtime, "the write is not proposed", || {
+        last_index() > index_before
+    });
+
+    let spawner = &cluster.runtime.spawner;
+    let stopping = spawner.spawn_dedicated("stop", leader.shutdown());
+    retried(&cluster.runtime, "the node still admits requests", || {
+        client.raw_get(&RawGetRequest::default()).is_err()
+    });
+
+    cluster.nodes.push(Some(start(dirs[1].path())));
+
+    let response = block_on(write).unwrap();
+    assert!(!response.has_region_error(), "{response:?}");
+    assert_eq!(response.get_error(), "");
+
+    block_on(stopping).unwrap();
+    cluster.end(pd_server);
+}
+
 /// The next leader may still commit these writes, so no response may look like a rejection.
 #[test]
 fn writes_in_flight_fail_as_unavailable_when_the_quorum_is_lost() {
