@@ -104,14 +104,13 @@ mod tests {
 
     use super::*;
 
-    const WITHOUT_A_DRILL: [&str; 6] = [
+    const WITHOUT_A_DRILL: [&str; 5] = [
         // Their steps are those of other chapters: a replacement, a recovery, a restart.
         "A region has lost writes",
         "A replica or a merge is stuck",
         "The network has latency spikes",
         // The operator does nothing to a server.
         "Clocks are skewed",
-        "Duration",
         "Ids and timestamps",
     ];
 
