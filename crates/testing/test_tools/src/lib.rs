@@ -11,6 +11,7 @@ mod logical_clock;
 pub mod mysql;
 pub mod object_server;
 pub mod registers;
+pub mod requests;
 pub mod script;
 pub mod skip;
 pub mod tier;
