@@ -6,7 +6,7 @@ use online_config::{ReadableDuration, ReadableSize};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::sections::{Empty, address, within};
+use super::checks::{Empty, address, within};
 use super::{Problem, StorageConfig};
 
 /// `[api]`: the HTTP API for keys, transactions and watches.

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
-use super::sections::within;
+use super::checks::within;
 
 /// `[backup]`
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

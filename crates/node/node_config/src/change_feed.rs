@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
-use super::sections::{duration_within, within};
+use super::checks::{duration_within, within};
 
 /// The default quota is this fraction of the memory limit, within the bounds below.
 const QUOTA_DIVISOR: u64 = 8;

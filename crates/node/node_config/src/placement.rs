@@ -6,7 +6,7 @@ use online_config::{ReadableDuration, ReadableSize};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::sections::{Empty, address, check_advertised, duration_within};
+use super::checks::{Empty, address, check_advertised, duration_within};
 use super::{Config, Problem};
 
 /// `[pd]`

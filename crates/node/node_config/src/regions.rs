@@ -7,7 +7,8 @@ use raftkv::SplitConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::sections::{RaftstoreConfig, within};
+use super::checks::within;
+use super::raftstore::RaftstoreConfig;
 use super::{Config, Problem};
 
 /// `[coprocessor]`

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Problem;
-use super::sections::duration_within;
+use super::checks::duration_within;
 
 /// `[resolved-ts]`
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
