@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use runtime::{Runtime, Shutdown};
+use runtime::{Backoff, Runtime, Shutdown};
 
 use crate::{Error, Result};
 
@@ -20,8 +20,10 @@ use crate::{Error, Result};
 const STORE_RETRY_TIME: Duration = Duration::from_secs(120);
 /// A shorter outage is routine, and is not logged.
 const LOGGED_AFTER: Duration = Duration::from_secs(5);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(100),
+    max: Duration::from_secs(15),
+};
 
 /// Starts the message of a transient failure.
 const UNAVAILABLE: &str = "the storage is unavailable";
@@ -135,7 +137,7 @@ impl Retry {
         F: Future<Output = std::result::Result<T, Failure>>,
     {
         let mut first_failure_at = None;
-        let mut pause = PAUSE_MIN;
+        let mut failures = 0;
 
         loop {
             let cause = match attempt().await {
@@ -150,13 +152,14 @@ impl Retry {
                 return Err(unavailable(waited, &cause));
             }
 
+            failures += 1;
+            let pause = BACKOFF.pause_after(failures);
+
             // Throttled stores must not all return at the same moment.
             let jitter_ms = self.runtime.rng.below(pause.as_millis() as u64 / 2);
             let next_attempt_at = now + (pause - Duration::from_millis(jitter_ms));
             (self.report)(&cause, waited);
             self.runtime.timer.sleep_until(next_attempt_at).await;
-
-            pause = PAUSE_MAX.min(pause * 2);
         }
     }
 }

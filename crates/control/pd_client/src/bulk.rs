@@ -28,9 +28,9 @@ impl RpcClient {
             to.pd
                 .split_and_scatter_regions_async_opt(&request, options.timeout(SPLIT_TIMEOUT))
         };
-        let response = self
-            .inner
-            .call("SplitAndScatterRegions", send, |it| it.get_header());
+        let response = self.inner.call("SplitAndScatterRegions", send, |response| {
+            response.get_header()
+        });
         response.await.map(drop)
     }
 
@@ -59,7 +59,9 @@ impl RpcClient {
         let send = |to: &Connection, options| to.pd.load_global_config_async_opt(&request, options);
         let response = self.inner.call("LoadGlobalConfig", send, |_| no_header());
         let item = response.await?.take_items().pop();
-        Ok(item.filter(|it| !it.has_error()).map(|it| it.payload))
+        Ok(item
+            .filter(|item| !item.has_error())
+            .map(|item| item.payload))
     }
 
     /// Sets a name in PD's global configuration, or deletes it.

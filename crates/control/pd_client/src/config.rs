@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use runtime::Backoff;
+
 use crate::{Error, Result};
 
 /// The PD endpoints, timeouts and retry limits.
@@ -26,6 +28,16 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the pause after this many failed attempts in a row to reach PD.
+    pub(crate) fn pause_after(&self, failures: u32) -> Duration {
+        let backoff = Backoff {
+            min: self.retry_interval,
+            max: self.retry_interval_max,
+        };
+
+        backoff.pause_after(failures)
+    }
+
     /// Returns the default configuration for these endpoints.
     pub fn new(endpoints: Vec<String>) -> Config {
         Config {

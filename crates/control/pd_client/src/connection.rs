@@ -163,7 +163,7 @@ impl Connector {
             attempts.extend(
                 untried
                     .next()
-                    .map(|it| self.ask(it, cluster_id, generation)),
+                    .map(|endpoint| self.ask(endpoint, cluster_id, generation)),
             );
             let Ok(response) = self.timer.timeout(STAGGER, attempts.next()).await else {
                 continue;

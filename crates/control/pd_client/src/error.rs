@@ -74,6 +74,12 @@ pub enum Error {
     /// The store's version is incompatible with the cluster's.
     #[error("incompatible version: {0}")]
     IncompatibleVersion(String),
+    /// The store is of an older minor version than the cluster.
+    #[error("the store is older than the cluster version {cluster_version}")]
+    OlderThanCluster {
+        /// The version that PD has named.
+        cluster_version: String,
+    },
     /// PD does not know the store that has sent a heartbeat.
     #[error("store not found: {0}")]
     StoreNotFound(String),
@@ -148,6 +154,14 @@ pub(crate) fn says_not_leader(message: &str) -> bool {
     phrases.iter().any(|words| message.contains(words))
 }
 
+/// Returns the cluster version from PD's rejection of an older store, which has no error type.
+fn required_version(message: &str) -> Option<&str> {
+    let (_, rest) = message.split_once("version should compatible with version")?;
+    let (version, _) = rest.split_once(',')?;
+
+    Some(version.trim())
+}
+
 impl Error {
     /// Returns whether the call may succeed later, as after it has failed for lack of a PD leader.
     pub fn is_transient(&self) -> bool {
@@ -176,6 +190,9 @@ impl Error {
             kind if method == "Bootstrap" && message.contains("ErrEtcdTxnConflict") => {
                 Error::BootstrapConflict { kind, message }
             }
+            _ if let Some(version) = required_version(&message) => Error::OlderThanCluster {
+                cluster_version: version.to_owned(),
+            },
             kind => Error::Refused {
                 method,
                 kind,
@@ -189,15 +206,28 @@ impl Error {
 mod tests {
     use super::*;
 
+    fn rejection(method: &'static str, message: &str) -> Error {
+        let mut error = kvproto::pdpb::Error::default();
+        error.set_field_type(ErrorType::UNKNOWN);
+        error.set_message(message.to_owned());
+
+        Error::from_header(method, &error)
+    }
+
+    #[test]
+    fn rejection_of_an_older_store_has_the_cluster_version() {
+        let message = "version should compatible with version  9.0.0-beta.2, got 8.5.5";
+        let cluster_version = "9.0.0-beta.2".to_owned();
+
+        assert_eq!(
+            rejection("PutStore", message),
+            Error::OlderThanCluster { cluster_version }
+        );
+    }
+
     #[test]
     fn lost_race_for_the_bootstrap_is_transient() {
-        let rejection = |message: &str| {
-            let mut error = kvproto::pdpb::Error::default();
-            error.set_field_type(ErrorType::UNKNOWN);
-            error.set_message(message.to_owned());
-
-            Error::from_header("Bootstrap", &error)
-        };
+        let rejection = |message| rejection("Bootstrap", message);
 
         assert!(rejection("[PD:etcd:ErrEtcdTxnConflict]etcd transaction failed").is_transient());
         assert!(!rejection("invalid first region key range").is_transient());

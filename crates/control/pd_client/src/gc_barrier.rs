@@ -146,7 +146,9 @@ impl RpcClient {
         };
         let response = self
             .inner
-            .call("UpdateServiceGCSafePoint", send, |it| it.get_header());
+            .call("UpdateServiceGCSafePoint", send, |response| {
+                response.get_header()
+            });
         Ok(response.await?.get_min_safe_point() <= ts.into_inner())
     }
 }

@@ -54,22 +54,27 @@ pub(crate) async fn keep_streaming(
     name: &'static str,
     run: impl AsyncFn(&Inner, &Connection) -> grpcio::Result<()>,
 ) {
-    let mut wait = inner.config.retry_interval;
+    let mut failures = 0;
+
     loop {
         let connection = inner.connection();
         let started = inner.runtime.clock.now();
         let Ok(outcome) = inner.unless_closed(run(inner, &connection)).await else {
             return;
         };
+
         if inner.runtime.clock.now() - started > HEALTHY_AFTER {
-            wait = inner.config.retry_interval;
+            failures = 0;
         }
+        failures += 1;
+
         let reason = outcome.map_or_else(|error| error.to_string(), |()| "closed".to_owned());
         tracing::info!(stream = name, reason = %reason, "stream to PD ended");
+
+        let wait = inner.config.pause_after(failures);
         if pause_and_reconnect(inner, &connection, wait).await.is_err() {
             return;
         }
-        wait = (wait * 2).min(inner.config.retry_interval_max);
     }
 }
 

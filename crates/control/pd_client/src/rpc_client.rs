@@ -9,7 +9,6 @@
 //!    wait for the former one end.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::pin_mut;
@@ -51,9 +50,9 @@ pub(crate) struct Inner {
     pub(crate) closed: Shutdown,
     pub(crate) connector: Connector,
     connection: RwLock<Arc<Connection>>,
-    /// The next backoff between searches. The lock is held during a search, so that only one runs
+    /// The failed searches in a row. The lock is held during a search, so that only one runs
     /// at a time.
-    search: futures::lock::Mutex<Duration>,
+    search: futures::lock::Mutex<u32>,
     pub(crate) reconnect_handler: Mutex<Option<ReconnectHandler>>,
     pub(crate) region_handler: Mutex<Option<RegionHeartbeatHandler>>,
     pub(crate) outbox: Mutex<HeartbeatOutbox>,
@@ -105,16 +104,18 @@ impl RpcClient {
         };
         let deadline = runtime.clock.now() + config.connect_timeout;
         let no_members = pdpb::GetMembersResponse::default();
-        let mut wait = config.retry_interval;
+        let mut failures = 0;
         let connection = loop {
             match connector.find_leader(&no_members, cluster_id, 0).await {
                 Ok(connection) => break connection,
                 Err(error @ Error::Unreachable { .. }) => {
+                    failures += 1;
+
+                    let wait = config.pause_after(failures);
                     if runtime.clock.now() + wait > deadline {
                         return Err(error);
                     }
                     runtime.timer.sleep(wait).await;
-                    wait = (wait * 2).min(config.retry_interval_max);
                 }
                 Err(error) => return Err(error),
             }
@@ -122,7 +123,7 @@ impl RpcClient {
         let (trigger, closed) = shutdown_pair();
         let inner = Arc::new(Inner {
             cluster_id: connection.cluster_id(),
-            search: futures::lock::Mutex::new(config.retry_interval),
+            search: futures::lock::Mutex::new(0),
             config,
             runtime: runtime.clone(),
             closed,
@@ -238,7 +239,7 @@ impl Inner {
     /// Searches for the leader, unless the connection of this generation has already been replaced.
     /// After a failed search it waits for the backoff, so that callers can simply loop.
     pub(crate) async fn reconnect(&self, failed_generation: u64) -> Result<()> {
-        let mut wait = self.search.lock().await;
+        let mut failures = self.search.lock().await;
         let current = self.connection();
         if current.generation != failed_generation {
             return Ok(());
@@ -250,15 +251,17 @@ impl Inner {
                 .find_leader(&known, Some(self.cluster_id), next)
                 .await;
             if found.is_err() {
-                self.runtime.timer.sleep(*wait).await;
-                *wait = (*wait * 2).min(self.config.retry_interval_max);
+                *failures += 1;
+
+                let wait = self.config.pause_after(*failures);
+                self.runtime.timer.sleep(wait).await;
             }
             found
         };
         if let Ok(found) = self.unless_closed(current.while_leading(search)).await? {
             self.replace(found?);
         }
-        *wait = self.config.retry_interval;
+        *failures = 0;
         Ok(())
     }
 

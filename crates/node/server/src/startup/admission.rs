@@ -62,16 +62,13 @@ pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> 
 
 /// Adds the remedy to PD's rejection of this server's version.
 pub(super) fn explain(error: Error) -> Error {
-    let Error::Pd(pd_client::Error::Refused { message, .. }) = &error else {
+    let Error::Pd(pd_client::Error::OlderThanCluster { cluster_version }) = &error else {
         return error;
     };
-    let cluster = message.split_once("version should compatible with version");
-    let Some(cluster) = cluster.and_then(|(_, rest)| rest.split(',').next()) else {
-        return error;
-    };
-    let (cluster, ours) = (cluster.trim(), crate::COMPATIBLE_VERSION);
+
+    let ours = crate::COMPATIBLE_VERSION;
     Error::Rejected(format!(
-        "the cluster version is {cluster}, and this server, which is compatible with TiKV {ours}, can join only clusters of that minor version or an older one; \
+        "the cluster version is {cluster_version}, and this server, which is compatible with TiKV {ours}, can join only clusters of that minor version or an older one; \
          read docs/start/coming-from-tikv.md, and then lower it: pd-ctl config set cluster-version {ours}"
     ))
 }
@@ -197,26 +194,21 @@ impl Admission<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kvproto::pdpb::ErrorType;
-
     use super::*;
 
     #[test]
     fn rejected_version_names_the_remedy() {
-        let explained = |message: &str| {
-            let rejection = pd_client::Error::Refused {
-                method: "PutStore",
-                kind: ErrorType::UNKNOWN,
-                message: message.to_owned(),
-            };
-            explain(rejection.into()).to_string()
-        };
-        let text = explained("version should compatible with version  9.0.0-beta.2, got 8.5.5");
+        let explained = |rejection: pd_client::Error| explain(rejection.into()).to_string();
+
+        let cluster_version = "9.0.0-beta.2".to_owned();
+        let text = explained(pd_client::Error::OlderThanCluster { cluster_version });
         assert!(
             text.starts_with("the cluster version is 9.0.0-beta.2,"),
             "{text}"
         );
         assert!(text.ends_with("config set cluster-version 8.5.5"), "{text}");
-        assert!(explained("store 1 has no address").ends_with("store 1 has no address"));
+
+        let other = pd_client::Error::StoreTombstone("store 1".to_owned());
+        assert!(explained(other).ends_with("store is tombstone: store 1"));
     }
 }
