@@ -138,7 +138,7 @@ struct Wanted {
 /// Fails if the cluster of this server has a PD leader, or can elect one.
 pub(crate) async fn check_quorum_is_lost<E: KvEngine>(roster: &Roster<E>) -> Result<()> {
     let responses = roster.greet(&roster.local.seeds()).await;
-    let (members, cluster_id) = (roster.members()?, roster.identity.cluster_id);
+    let cluster_id = roster.identity.cluster_id;
     let hellos: Vec<_> = responses
         .values()
         .flatten()
@@ -146,15 +146,7 @@ pub(crate) async fn check_quorum_is_lost<E: KvEngine>(roster: &Roster<E>) -> Res
         .collect();
     let voters = force::voters(roster.engine())?;
     let runs = |id: &&u64| {
-        let url = members
-            .iter()
-            .find(|it| it.get_member_id() == **id)
-            .and_then(|it| it.get_client_urls().first());
-        let is_earlier_version = url.and_then(|it| responses.get(it))
-            == Some(&Err(cluster_control::Error::Unimplemented));
-        **id == roster.identity.member_id
-            || is_earlier_version
-            || hellos.iter().any(|it| it.member_id == **id)
+        **id == roster.identity.member_id || hellos.iter().any(|hello| hello.member_id == **id)
     };
     let has_quorum = voters.len() > 1 && voters.iter().filter(runs).count() * 2 > voters.len();
     match has_quorum || hellos.iter().any(|it| it.leads_in.is_some()) {

@@ -18,7 +18,7 @@ use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use pd::{PdConfig, PdInstance};
 use raft_log_engine::RaftLog;
 use raftkv::{Hooks, Inbox, Pools, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
-use raftstore::{Config, Event, SnapshotFiles, old_copy, states};
+use raftstore::{Config, Event, SnapshotFiles, states};
 use runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use tokio::sync::watch;
 
@@ -340,9 +340,13 @@ impl Transport for ObservedTransport {
                 let term = NonZeroU64::new(*term).filter(|_| *leads);
                 self.led.send_replace(term);
             }
-            Event::Corrupt { what, .. } => (self.on_quarantine)(Quarantine {
+            Event::Corrupt {
+                what,
+                has_lost_writes,
+                ..
+            } => (self.on_quarantine)(Quarantine {
                 reason: format!("metadata: {what}"),
-                has_lost_writes: what.contains(old_copy::LOST_WRITES),
+                has_lost_writes: *has_lost_writes,
             }),
             _ => {}
         }

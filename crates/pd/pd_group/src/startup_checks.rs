@@ -1,10 +1,12 @@
-//! Detects misplaced data directories: a copy of a running member's directory, or a directory that
-//! is configured to join another cluster.
+//! Detects a member that must not start: a copy of a running member's directory, or a member of a
+//! group that still runs too old a release. Warns if it is configured to join another cluster.
 
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
+use futures::future::try_join_all;
 use pd::{Error, Result};
+use pd_core::version::UPGRADE_STEP;
 use runtime::Timer;
 
 use crate::announcement::find_cluster;
@@ -41,25 +43,51 @@ pub(crate) async fn reject_copy(
 }
 
 /// Returns the member that responds at `url`.
-async fn responder(url: &String, channels: &Channels) -> Option<Identity> {
-    let (cluster_id, member_id) = match Hello::default().send(channels, url).await {
-        Ok(hello) => (hello.cluster_id, hello.member_id),
-        // An earlier version tells only which member is listed there.
-        Err(cluster_control::Error::Unimplemented) => {
-            let response = channels.members_if_reachable(url).await.ok()?;
-            let mut members = response.get_members().iter();
-            let listed = members.find(|it| it.get_client_urls().contains(url))?;
-            (
-                response.get_header().get_cluster_id(),
-                listed.get_member_id(),
-            )
-        }
-        Err(_) => return None,
-    };
+async fn responder(url: &str, channels: &Channels) -> Option<Identity> {
+    let hello = Hello::default().send(channels, url).await.ok()?;
+
     Some(Identity {
-        cluster_id,
-        member_id,
+        cluster_id: hello.cluster_id,
+        member_id: hello.member_id,
     })
+}
+
+/// Fails if a PD of this cluster runs at a member's URL, but lacks `Hello`. This member would take
+/// it for dead, and might let an operator force a new cluster beside it.
+pub(crate) async fn reject_foreign_members(
+    engine: &impl KvEngine,
+    identity: Identity,
+    channels: &Channels,
+) -> Result<()> {
+    let check = async |url: String| {
+        let response = Hello::default().send(channels, &url).await;
+        if response != Err(cluster_control::Error::Unimplemented) {
+            return Ok(());
+        }
+
+        // Any other gRPC server may have taken over the address.
+        match channels.members_if_reachable(&url).await {
+            Ok(known) if known.get_header().get_cluster_id() == identity.cluster_id => {
+                Err(foreign_pd(&url))
+            }
+            _ => Ok(()),
+        }
+    };
+
+    let mut others = records::all(engine)?;
+    others.retain(|member| member.get_member_id() != identity.member_id);
+
+    let urls = others.into_iter().flat_map(|member| member.client_urls);
+    try_join_all(urls.map(check)).await?;
+    Ok(())
+}
+
+/// Returns the rejection of the PD at `url`, which lacks `Hello`.
+pub(crate) fn foreign_pd(url: &str) -> Error {
+    Error::Refused(format!(
+        "the PD at {url} is of a release before 0.1.2: {UPGRADE_STEP}. If it is TiKV's PD, use it \
+         with --pd-endpoints, or replace it: see docs/start/coming-from-tikv.md"
+    ))
 }
 
 /// Logs a warning if the `join` URLs belong to another cluster than the existing metadata. The
@@ -88,8 +116,8 @@ mod tests {
     use engine_mem::MemEngine;
     use futures::executor::block_on;
     use futures::future::{FutureExt as _, ready};
-    use grpcio::{Environment, ServerBuilder, ServerCredentials};
-    use kvproto::pdpb::Member;
+    use grpcio::{Environment, RpcContext, ServerBuilder, ServerCredentials, UnarySink};
+    use kvproto::pdpb::{GetMembersRequest, GetMembersResponse, Member, Pd, create_pd};
     use pd_etcd::meta_store::{MetaBatch, MetaStore as _};
     use security::Security;
 
@@ -116,6 +144,30 @@ mod tests {
             ready(Ok(response)).boxed()
         });
 
+        serve(env, service)
+    }
+
+    /// A PD that lacks `Hello`.
+    #[derive(Clone)]
+    struct OldPd {
+        cluster_id: u64,
+    }
+
+    impl Pd for OldPd {
+        fn get_members(
+            &mut self,
+            ctx: RpcContext<'_>,
+            _request: GetMembersRequest,
+            sink: UnarySink<GetMembersResponse>,
+        ) {
+            let mut response = GetMembersResponse::default();
+            response.mut_header().set_cluster_id(self.cluster_id);
+
+            ctx.spawn(sink.success(response).map(drop));
+        }
+    }
+
+    fn serve(env: &Arc<Environment>, service: grpcio::Service) -> (grpcio::Server, String) {
         let mut server = ServerBuilder::new(Arc::clone(env))
             .register_service(service)
             .build()
@@ -158,5 +210,28 @@ mod tests {
             matches!(&result, Err(Error::Refused(reason)) if reason.contains(&url)),
             "{result:?}"
         );
+    }
+
+    #[test]
+    fn running_member_without_hello_is_rejected_by_name() {
+        let env = Arc::new(Environment::new(1));
+        let channels = Channels::new(&env, Security::disabled());
+        let start_beside = |url: &str| {
+            let engine = MemEngine::new();
+            record_member(&engine, ORIGINAL, url);
+
+            block_on(reject_foreign_members(&engine, OTHER_MEMBER, &channels))
+        };
+
+        let (_current, url) = start_original(&env);
+        start_beside(&url).unwrap();
+
+        let (_of_another_cluster, url) = serve(&env, create_pd(OldPd { cluster_id: 8 }));
+        start_beside(&url).unwrap();
+
+        let (_old, url) = serve(&env, create_pd(OldPd { cluster_id: 7 }));
+        let reason = start_beside(&url).unwrap_err().to_string();
+        assert!(reason.contains(&url), "{reason}");
+        assert!(reason.contains(UPGRADE_STEP), "{reason}");
     }
 }

@@ -31,22 +31,16 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    /// Creates the service for the store `identity`, without any inbox.
+    /// Creates the service for the store `identity`, without any inbox. It ends the stream of a
+    /// caller as soon as `gate` revokes its right to it.
     #[must_use]
-    pub fn new(identity: ServiceIdentity) -> Self {
+    pub fn new(identity: ServiceIdentity, gate: Gate) -> Self {
         RaftService {
             identity,
             messages: None,
             snapshots: None,
-            gate: Gate::default(),
+            gate,
         }
-    }
-
-    /// Ends the stream of a caller as soon as `gate` revokes its right to it.
-    #[must_use]
-    pub fn with_gate(mut self, gate: Gate) -> Self {
-        self.gate = gate;
-        self
     }
 
     /// Passes Raft messages from other stores to `inbox`. Without one, `Raft` and `BatchRaft` are

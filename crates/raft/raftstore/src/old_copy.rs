@@ -39,7 +39,7 @@ pub(crate) fn is_distrusted(engine: &impl KvEngine, peer_id: u64) -> Result<bool
 }
 
 /// Begins the reason for the quarantine of a replica whose leader lacks its committed entries.
-pub const LOST_WRITES: &str = "data loss";
+pub(crate) const LOST_WRITES: &str = "data loss";
 
 /// Records that the replica of a region has committed entries that its leader lacks.
 pub(crate) fn mark_lost_writes(batch: &mut impl WriteBatch, region_id: u64) {

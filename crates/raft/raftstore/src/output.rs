@@ -50,6 +50,9 @@ pub enum Event {
         region_id: u64,
         /// A description of the corruption.
         what: String,
+        /// Whether the peer has just found that its leader lacks committed entries. After a
+        /// restart, [`regions_with_lost_writes`](crate::old_copy::regions_with_lost_writes) tells.
+        has_lost_writes: bool,
     },
     /// This store's peer was removed. Its log and data can be deleted once the engine is synced.
     Removed {

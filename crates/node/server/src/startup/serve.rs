@@ -254,8 +254,7 @@ fn raft_service(
     let snapshot_dir = node.data_dir.snapshots();
     let data_files = startup.data_files();
 
-    let service = RaftService::new(service_identity(store))
-        .with_gate(Gate::of(&node.security))
+    let service = RaftService::new(service_identity(store), Gate::of(&node.security))
         .with_raft_inbox(inbox.clone())
         .with_snapshot_inbox(inbox, snapshot_dir.clone(), data_files, &node.runtime)
         .map_err(|error| data_dir::Error::Unusable {

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::Error as CallError;
 use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
 use cluster_control::settings::{MAX_MEMBERS, settings_of};
 use engine_traits::KvEngine;
@@ -94,7 +93,7 @@ impl<E: KvEngine> Leader<E> {
             let mut health = MemberHealth::new(member);
             health.is_voter = voters.contains(&id);
             health.certificate_expires_at = hello.and_then(|hello| hello.certificate_expires_at);
-            health.is_reachable = hello.is_some() || at_url == Some(&Err(CallError::Unimplemented));
+            health.is_reachable = hello.is_some();
             health.clock_ahead_ms =
                 hello.map_or(0, |it| it.unix_ms.wrapping_sub(cluster_ms).cast_signed());
             let other = at_url

@@ -16,6 +16,7 @@ use raft_transport::{
 use raftkv::Inbox;
 use raftstore::old_copy;
 use runtime::{Shutdown, shutdown_pair};
+use security::Gate;
 
 use super::waiting::Search;
 use super::{Exit, Running};
@@ -242,7 +243,7 @@ impl<E: KvEngine> Running<E> {
         let client = RaftClient::new(links, Carrier::Grpc);
 
         let snapshot_inbox = Arc::new(inbox.clone());
-        let service = RaftService::new(identity)
+        let service = RaftService::new(identity, Gate::of(&config.security))
             .with_raft_inbox(tracker)
             .with_snapshot_inbox(snapshot_inbox, snapshots, data_files.clone(), &self.runtime)
             .map_err(|error| failed(&error))?;

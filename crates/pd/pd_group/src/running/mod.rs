@@ -262,7 +262,10 @@ impl<E: KvEngine> Running<E> {
         let engine = self.options.engine.clone();
         if let Some(identity) = directory::identity(&engine)? {
             member_dir::check_owner(&self.options.folder, identity)?;
-            startup_checks::reject_copy(&engine, identity, &self.local.channels).await?;
+
+            let channels = &self.local.channels;
+            startup_checks::reject_copy(&engine, identity, channels).await?;
+            startup_checks::reject_foreign_members(&engine, identity, channels).await?;
         }
         self.force_at_start().await?;
 

@@ -24,7 +24,7 @@ use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::roster::Roster;
-use crate::{local_api, member_dir};
+use crate::{local_api, member_dir, startup_checks};
 
 /// The interval at which a server that is not a member asks for the members and the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -161,23 +161,6 @@ impl<E: KvEngine> Running<E> {
         }
     }
 
-    /// Asks one server for its description. An earlier version has only a member list.
-    async fn ask(&self, hello: &Hello, url: &str) -> cluster_control::Result<Hello> {
-        let channels = &self.local.channels;
-        match hello.send(channels, url).await {
-            Err(CallError::Unimplemented) => Ok(Hello {
-                cluster_id: channels
-                    .members_if_reachable(url)
-                    .await?
-                    .get_header()
-                    .get_cluster_id(),
-                member_urls: vec![url.to_owned()],
-                ..Hello::default()
-            }),
-            response => response,
-        }
-    }
-
     /// Searches until it finds the cluster of `roster`, or any cluster if the roster has none.
     pub(super) async fn search(&self, roster: &Roster<E>, may_found: bool) -> Result<Search> {
         let (clock, wanted) = (&self.runtime.clock, roster.identity.cluster_id);
@@ -193,7 +176,8 @@ impl<E: KvEngine> Running<E> {
                 .into_iter()
                 .chain(learned.clone())
                 .collect();
-            let responses = join_all(urls.iter().map(|url| self.ask(&hello, url))).await;
+            let greetings = urls.iter().map(|url| hello.send(&self.local.channels, url));
+            let responses = join_all(greetings).await;
             let responses: BTreeMap<_, _> = urls.iter().zip(responses).collect();
             let hellos = || {
                 responses
@@ -224,9 +208,7 @@ impl<E: KvEngine> Running<E> {
                 .all(|it| *it == Err(CallError::Unimplemented))
                 && let Some((url, _)) = failures.next()
             {
-                return Err(Error::Refused(format!(
-                    "{url} is not the client port of PD: join the address that clients use, by default port 2379"
-                )));
+                return Err(self.cannot_join(url).await);
             }
             learned.extend(
                 hellos()
@@ -253,6 +235,16 @@ impl<E: KvEngine> Running<E> {
                 tracing::warn!(?missing, hint, "waiting for other PD servers");
             }
             self.runtime.timer.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns the error for a gRPC server at `url` that lacks `Hello`.
+    async fn cannot_join(&self, url: &str) -> Error {
+        match self.local.channels.members_if_reachable(url).await {
+            Ok(_) => startup_checks::foreign_pd(url),
+            Err(_) => Error::Refused(format!(
+                "{url} is not the client port of PD: join the address that clients use, by default port 2379"
+            )),
         }
     }
 
@@ -399,26 +391,15 @@ impl<E: KvEngine> Running<E> {
             Some(url) => roster.hello().send(&self.local.channels, url).await,
             None => Err(CallError::Unreachable(String::new())),
         };
-        let is_led = matches!(
-            &response,
-            Err(CallError::Unimplemented)
-                | Ok(Hello {
-                    leads_in: Some(_),
-                    ..
-                })
-        );
+        let is_led = matches!(&response, Ok(hello) if hello.leads_in.is_some());
         known
             .iter_mut()
             .filter(|_| !is_led)
             .for_each(GetMembersResponse::clear_leader);
         roster.set_told(known.as_ref());
         HAS_LEADER.set(is_led.into());
-        match response {
-            Ok(hello) => hello.invites,
-            Err(_) => {
-                is_led && known.is_some_and(|it| it.get_members().len() < self.options.members_max)
-            }
-        }
+
+        response.is_ok_and(|hello| hello.invites)
     }
 }
 

@@ -81,7 +81,11 @@ impl Quarantine {
             "region is corrupt and does not serve; PD replaces this replica if the others have a \
              quorum"
         );
-        Some(Event::Corrupt { region_id, what })
+        Some(Event::Corrupt {
+            region_id,
+            what,
+            has_lost_writes: self.has_lost_writes(),
+        })
     }
 
     /// Counts a tick. Returns whether the other peers must be notified again.
@@ -110,11 +114,12 @@ mod tests {
         quarantine.marked();
         assert!(!quarantine.needs_mark() && quarantine.has_lost_writes());
 
-        let what = "unreadable log".to_owned();
-        assert_eq!(
-            quarantine.take_report(9),
-            Some(Event::Corrupt { region_id: 9, what })
-        );
+        let report = Event::Corrupt {
+            region_id: 9,
+            what: "unreadable log".to_owned(),
+            has_lost_writes: true,
+        };
+        assert_eq!(quarantine.take_report(9), Some(report));
         assert_eq!(quarantine.take_report(9), None);
     }
 }

@@ -29,7 +29,11 @@ impl<L: RaftLog> Loaded<L> {
             error = what,
             "region is corrupt and does not serve"
         );
-        Loaded::Corrupt(Event::Corrupt { region_id, what })
+        Loaded::Corrupt(Event::Corrupt {
+            region_id,
+            what,
+            has_lost_writes: false,
+        })
     }
 }
 
