@@ -25,8 +25,6 @@ pub(crate) const SETTINGS: [(&str, &str, &str); 3] = [
     ("storage.enable-ttl", "false", "true"),
     ("raftstore.raft-base-tick-interval", "100ms", "1s"),
 ];
-/// Timeout of everything that the administrator waits for, in simulated time.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum pause between two requests to PD.
 const POLL_MS_MAX: u64 = 600;
@@ -78,16 +76,6 @@ impl Admin {
         stores
     }
 
-    /// Awaits `work`, and fails the run with `failure` after [`TIMEOUT`].
-    pub(crate) async fn in_time<T>(&self, failure: &str, work: impl Future<Output = T>) -> T {
-        let timer = &self.cluster.runtime.timer;
-        let Ok(result) = timer.timeout(TIMEOUT, Box::pin(work)).await else {
-            self.cluster.log_regions().await;
-            panic!("{failure}");
-        };
-        result
-    }
-
     /// Returns the PD leader, connected to the stores.
     pub(crate) async fn pd(&self) -> Arc<PdInstance> {
         let pd = self.cluster.pd.leader().await;
@@ -114,7 +102,7 @@ impl Admin {
                 self.pause(POLL_MS_MAX).await;
             }
         };
-        self.in_time("PD does not respond", attempts).await
+        self.cluster.in_time("PD does not respond", attempts).await
     }
 
     /// Returns PD's metadata of all stores, including tombstones.
@@ -189,7 +177,8 @@ impl Admin {
                 self.pause(POLL_MS_MAX).await;
             }
         };
-        self.in_time("the cluster does not become healthy", polls)
+        self.cluster
+            .in_time("the cluster does not become healthy", polls)
             .await;
     }
 

@@ -183,11 +183,8 @@ impl Process {
 
     async fn send(&self, store_id: u64, request: Request) -> Result<Response, CallError> {
         let cluster = self.cluster()?;
-        let has_fault = |one_in| {
-            cluster.injecting_faults.load(Ordering::Relaxed) && cluster.rng.chance(1, one_in)
-        };
 
-        if self.crashes == Crashes::Sometimes && has_fault(REQUESTS_PER_CRASH) {
+        if self.crashes == Crashes::Sometimes && cluster.has_fault(REQUESTS_PER_CRASH) {
             cluster.count("application crashed");
             self.has_crashed.store(true, Ordering::Relaxed);
             return Err(CallError::NotSent("the process has crashed".to_owned()));
@@ -202,12 +199,12 @@ impl Process {
             cluster.count("async commit resolved by its secondary locks");
         }
 
-        let latency_max = match has_fault(REQUESTS_PER_LOSS) {
+        let latency_max = match cluster.has_fault(REQUESTS_PER_LOSS) {
             true => 2 * TIMEOUT.as_micros() as u64,
             false => LATENCY_MICROS_MAX,
         };
         let latency = Duration::from_micros(cluster.rng.below(latency_max));
-        let loses_response = has_fault(REQUESTS_PER_LOSS);
+        let loses_response = cluster.has_fault(REQUESTS_PER_LOSS);
 
         // The request has a task of its own, and so arrives even if the caller gives up.
         let network = cluster.clone();

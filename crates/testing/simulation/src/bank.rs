@@ -64,15 +64,9 @@ fn assert_total(balances: &[u64], ts: TimeStamp) {
 impl Bank {
     /// Writes the opening balance of every account.
     pub(crate) async fn open(&self, client: &Client) {
-        loop {
-            let (start, _guard) = client.cluster.pd.begin().await;
-            let balance = OPENING_BALANCE.to_string().into_bytes();
-            let writes = (0..ACCOUNTS).map(|it| (account(it), balance.clone()));
-            if client.write(start, &writes.collect()).await == Outcome::Committed {
-                return;
-            }
-            client.pause(10).await;
-        }
+        let balance = OPENING_BALANCE.to_string().into_bytes();
+        let writes = (0..ACCOUNTS).map(|owner| (account(owner), balance.clone()));
+        client.write_until_committed(&writes.collect()).await;
     }
 
     /// Transfers a random amount between two random accounts.

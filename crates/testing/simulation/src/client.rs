@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use kv::WriteOutcome;
 use kvproto::kvrpcpb::{Context, LockInfo};
 use storage::Error;
+use txn_types::Key;
 
 use crate::application::Application;
-use crate::cluster::{Cluster, StoreStorage};
-use crate::pd_cluster::Route;
+use crate::cluster::Cluster;
+use crate::request::Request;
 
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,38 +57,25 @@ pub(crate) struct Client {
 
 impl Client {
     /// Sends one request to the presumed leader for `key`, which is encoded like region boundaries.
-    pub(crate) async fn send<T>(
-        &self,
-        key: &[u8],
-        request: impl FnOnce(&StoreStorage, Context) -> BoxFuture<'static, Result<T, Error>> + Send,
-    ) -> Reply<T> {
+    pub(crate) async fn send<T>(&self, key: &[u8], request: impl Request<T>) -> Reply<T> {
         let cluster = &self.cluster;
         match cluster.pd.route(key, &cluster.rng) {
-            Some(route) => self.send_to(route, request).await,
+            Some(route) => self.send_to(route.context(), request).await,
             None => Reply::Unreachable,
         }
     }
 
-    /// Sends one request to the leader in `route`.
-    pub(crate) async fn send_to<T>(
-        &self,
-        route: Route,
-        request: impl FnOnce(&StoreStorage, Context) -> BoxFuture<'static, Result<T, Error>> + Send,
-    ) -> Reply<T> {
+    /// Sends one request to the peer in `ctx`.
+    pub(crate) async fn send_to<T>(&self, ctx: Context, request: impl Request<T>) -> Reply<T> {
         let cluster = &self.cluster;
-        let Some(store) = cluster.running(route.leader.get_store_id()) else {
+        let Some(store) = cluster.running(ctx.get_peer().get_store_id()) else {
             return Reply::Unreachable;
         };
-        let mut ctx = Context::default();
-        ctx.set_region_id(route.region.get_id());
-        ctx.set_region_epoch(route.region.get_region_epoch().clone());
-        ctx.set_peer(route.leader);
         let incarnation = store.incarnation.clone();
         let response = async move {
-            let latency = Duration::from_micros(cluster.rng.below(LATENCY_MICROS_MAX));
-            cluster.runtime.timer.sleep(latency).await;
+            cluster.random_delay(LATENCY_MICROS_MAX).await;
             store.until_resumed(cluster).await;
-            let response = request(&store.storage, ctx);
+            let response = request.start(&store.storage, ctx);
             drop(store);
             response.await
         };
@@ -107,10 +94,10 @@ impl Client {
     pub(crate) async fn send_with_retry<T>(
         &self,
         key: &[u8],
-        request: impl Fn(&StoreStorage, Context) -> BoxFuture<'static, Result<T, Error>> + Send + Sync,
+        request: impl Request<T> + Clone,
     ) -> Result<T, Error> {
         for attempt in 1_u64.. {
-            let why = match self.send(key, &request).await {
+            let why = match self.send(key, request.clone()).await {
                 Reply::Response(Err(error)) if is_region_error(&error) => error.to_string(),
                 Reply::Response(response) => return response,
                 Reply::Unreachable => "no reachable store".to_owned(),
@@ -126,6 +113,16 @@ impl Client {
         unreachable!("the loop ends only with a response")
     }
 
+    /// Like [`send_with_retry`](Self::send_with_retry), to the region of a transactional key.
+    pub(crate) async fn call<T>(
+        &self,
+        key: &[u8],
+        request: impl Request<T> + Clone,
+    ) -> Result<T, Error> {
+        let key = Key::from_raw(key);
+        self.send_with_retry(key.as_encoded(), request).await
+    }
+
     /// Resolves a lock whose transaction has ended, or else backs off. The caller then retries.
     pub(crate) async fn resolve(&self, lock: &LockInfo) {
         // A new process remembers no outcome, so that it asks the primary key each time.
@@ -139,8 +136,7 @@ impl Client {
 
     /// Decides at random whether this client crashes now.
     pub(crate) fn dies(&self) -> bool {
-        let dies =
-            self.cluster.injecting_faults.load(Ordering::Relaxed) && self.cluster.rng.chance(1, 50);
+        let dies = self.cluster.has_fault(50);
         if dies {
             self.cluster.count("client died");
         }

@@ -13,6 +13,7 @@ use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{KvEngine as _, WriteOptions};
 use futures::channel::mpsc::unbounded;
+use futures::future::join_all;
 use kv::OnFatal;
 use kvproto::metapb::{Peer, Region};
 use liveness::Liveness;
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, RaftLog as _};
 use raftkv::{Hooks, Inbox, Options, RaftEngine, SplitConfig};
 use raftstore::{StagedSsts, states};
-use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
+use runtime::{JoinHandle, Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
 use storage::Storage;
 use store_tasks::{ControlHandler, PdSplitIds, PdWiring};
 use tempfile::TempDir;
@@ -42,6 +43,8 @@ pub(crate) const STORES: u64 = 5;
 /// [`raftstore::Config::max_clock_drift`].
 const DRIFT_MAX: u64 = 24_000;
 const BYTES_MAX: usize = 64 << 20;
+/// Timeout of each phase of a run, in simulated time.
+pub(crate) const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The storage stack that serves a store's requests.
 pub(crate) type StoreStorage = Storage<RaftEngine<MemEngine>, Detector, ApiV1>;
@@ -87,8 +90,7 @@ impl Running {
         while self.process.is_paused() {
             let passed = self.runtime.spawner.spawn(async {}).await;
             passed.expect("an empty task completes");
-            let late = Duration::from_micros(cluster.rng.below(5_000));
-            cluster.runtime.timer.sleep(late).await;
+            cluster.random_delay(5_000).await;
         }
     }
 }
@@ -100,11 +102,27 @@ pub(crate) enum Disk {
     Log,
 }
 
-struct Disks {
-    engine: MemEngine,
-    log: MemoryLog,
+/// What a store or a PD member keeps across a crash.
+pub(crate) struct Disks {
+    pub(crate) engine: MemEngine,
+    pub(crate) log: MemoryLog,
     /// Snapshots in transit and staged SSTs, stored in real files.
-    files: TempDir,
+    pub(crate) files: TempDir,
+}
+
+impl Disks {
+    /// Loses a part of the unsynced writes, which the seeds select.
+    pub(crate) fn crash(&mut self, engine_seed: u64, log_seed: u64) {
+        // Later writes of the old process must not be visible.
+        let files = TempDir::new().unwrap();
+        copy_files(self.files.path(), files.path()).unwrap();
+
+        *self = Disks {
+            engine: self.engine.crash_torn(engine_seed),
+            log: self.log.crash_torn(log_seed),
+            files,
+        };
+    }
 }
 
 impl Default for Disks {
@@ -179,13 +197,7 @@ impl Cluster {
             1 => growth::Start::GrowingUnderFaults,
             _ => growth::Start::ThreeVoters,
         };
-        let mut region = Region::default();
-        region.set_id(2);
-        region.mut_region_epoch().set_conf_ver(1);
-        region.mut_region_epoch().set_version(1);
-        for store_id in 1..=start.voters() {
-            region.mut_peers().push(peer(10 + store_id, store_id));
-        }
+        let region = first_region(start.voters());
         let mut nodes = BTreeMap::new();
         for store_id in 1..=STORES {
             let node = Node {
@@ -232,6 +244,35 @@ impl Cluster {
     /// Returns whether a store neither sends nor handles liveness heartbeats.
     pub(crate) fn lacks_liveness(&self, store_id: u64) -> bool {
         store_id <= self.without_liveness
+    }
+
+    /// Returns true with probability `1 / one_in` while faults are being injected.
+    pub(crate) fn has_fault(&self, one_in: u64) -> bool {
+        self.injecting_faults.load(Ordering::Relaxed) && self.rng.chance(1, one_in)
+    }
+
+    /// Sleeps for a random time, such as the latency of a message.
+    pub(crate) async fn random_delay(&self, micros_max: u64) {
+        let delay = Duration::from_micros(self.rng.below(micros_max));
+        self.runtime.timer.sleep(delay).await;
+    }
+
+    /// Awaits `work`, and fails the run with `failure` after [`PHASE_TIMEOUT`].
+    pub(crate) async fn in_time<T>(&self, failure: &str, work: impl Future<Output = T>) -> T {
+        let timer = &self.runtime.timer;
+        let Ok(result) = timer.timeout(PHASE_TIMEOUT, Box::pin(work)).await else {
+            self.log_regions().await;
+            panic!("{failure}");
+        };
+        result
+    }
+
+    /// Waits for the clients and the other tasks of a phase.
+    pub(crate) async fn join_tasks(&self, tasks: Vec<JoinHandle<()>>) {
+        let results = self.in_time("clients did not finish", join_all(tasks));
+        for result in results.await {
+            result.expect("a simulation task failed");
+        }
     }
 
     /// Increments the coverage counter of an event.
@@ -588,12 +629,7 @@ impl Cluster {
                 return;
             };
             node.writes_fail = false;
-            node.disks = Disks {
-                engine: node.disks.engine.crash_torn(self.rng.u64()),
-                log: node.disks.log.crash_torn(self.rng.u64()),
-                // Later writes of the old process must not be visible.
-                files: copy_of(&node.disks.files),
-            };
+            node.disks.crash(self.rng.u64(), self.rng.u64());
             running
         };
         running.incarnation.0.store(false, Ordering::Relaxed);
@@ -616,13 +652,6 @@ fn server_config() -> node_config::Config {
     config
 }
 
-/// Copies all files into a new temporary directory.
-pub(crate) fn copy_of(dir: &TempDir) -> TempDir {
-    let copy = TempDir::new().unwrap();
-    copy_files(dir.path(), copy.path()).unwrap();
-    copy
-}
-
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -635,6 +664,19 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the only region of a new cluster, with a voter on each of the first `voters` stores.
+pub(crate) fn first_region(voters: u64) -> Region {
+    let mut region = Region::default();
+    region.set_id(2);
+    region.mut_region_epoch().set_conf_ver(1);
+    region.mut_region_epoch().set_version(1);
+
+    for store_id in 1..=voters {
+        region.mut_peers().push(peer(10 + store_id, store_id));
+    }
+    region
 }
 
 pub(crate) fn peer(id: u64, store_id: u64) -> Peer {

@@ -38,11 +38,7 @@ fn unreachable(reason: &str) -> Error {
 }
 
 async fn round_trip(cluster: &Arc<Cluster>, to: &Store, request: Request) -> Result<Response> {
-    let travel = || {
-        let latency = Duration::from_micros(cluster.rng.below(LATENCY_MICROS_MAX));
-        cluster.runtime.timer.sleep(latency)
-    };
-    travel().await;
+    cluster.random_delay(LATENCY_MICROS_MAX).await;
     let listener = cluster.listener(to.get_address());
     let (store_id, store) = listener.ok_or_else(|| unreachable("connection refused"))?;
     if cluster
@@ -66,7 +62,7 @@ async fn round_trip(cluster: &Arc<Cluster>, to: &Store, request: Request) -> Res
     if !store.incarnation.is_alive() {
         return Err(unreachable("connection reset"));
     }
-    travel().await;
+    cluster.random_delay(LATENCY_MICROS_MAX).await;
     let response = serde_json::to_vec(&response.map_err(Error::Rejected)?).unwrap();
     Ok(serde_json::from_slice(&response).unwrap())
 }

@@ -46,13 +46,7 @@ impl Counters {
     pub(crate) async fn open(&self, client: &Client) {
         let zero = |key: &&[u8]| (key.to_vec(), b"0".to_vec());
         let writes: Writes = COUNTERS.iter().map(zero).collect();
-        loop {
-            let (start, _guard) = client.cluster.pd.begin().await;
-            if client.write(start, &writes).await == Outcome::Committed {
-                return;
-            }
-            client.pause(10).await;
-        }
+        client.write_until_committed(&writes).await;
     }
 
     /// Locks two counters in turn, pauses, and increments both.
@@ -78,18 +72,17 @@ impl Counters {
         let letter = char::from(b'a' + rng.below(26) as u8);
         let marker = format!("{letter}/raise/{}", held.start).into_bytes();
         writes.insert(marker.clone(), b"raised".to_vec());
-        let increment = |outcome| Increment {
-            counters: [one, other],
-            outcome,
-        };
-        self.increments
-            .lock()
-            .insert(marker.clone(), increment(Outcome::Unknown));
+        self.record(&marker, [one, other], Outcome::Unknown);
         let outcome = client.write_held(held.start, &writes, Some(&held)).await;
         if outcome == Outcome::Committed {
             client.cluster.count("counters incremented");
         }
-        self.increments.lock().insert(marker, increment(outcome));
+        self.record(&marker, [one, other], outcome);
+    }
+
+    fn record(&self, marker: &[u8], counters: [usize; 2], outcome: Outcome) {
+        let increment = Increment { counters, outcome };
+        self.increments.lock().insert(marker.to_vec(), increment);
     }
 
     /// Like [`increment`](Self::increment), with the `client` crate.
@@ -122,13 +115,9 @@ impl Counters {
         let marker = format!("{letter}/raise/{}", transaction.start_timestamp()).into_bytes();
         transaction.put(&marker, "raised").await?;
 
-        let record = |outcome| {
-            let counters = [one, other];
-            let increment = Increment { counters, outcome };
-            self.increments.lock().insert(marker.clone(), increment);
-        };
-        record(Outcome::Unknown);
-        record(application.commit(transaction).await);
+        self.record(&marker, [one, other], Outcome::Unknown);
+        let outcome = application.commit(transaction).await;
+        self.record(&marker, [one, other], outcome);
         Ok(())
     }
 

@@ -8,11 +8,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::{Either, select};
 use mvcc::Error as MvccError;
-use storage::{AcquirePessimisticLock, Error};
-use tracker::TrackerHandle;
+use storage::Error;
 use txn_types::Key;
 
 use crate::client::{Client, Reply};
@@ -151,14 +149,7 @@ async fn lock(client: &Client, held: &Held, key: &[u8], wait_ms: i64) -> Outcome
     let Some(route) = route(&client.cluster, key) else {
         return Outcome::Disturbed;
     };
-    let mut request = held.request(key, wait_ms);
-    let reply = client.send_to(route, |store, ctx| {
-        request.set_context(ctx);
-        let command = AcquirePessimisticLock::try_from(request).unwrap();
-        store
-            .sched_txn_command(command, TrackerHandle::default())
-            .boxed()
-    });
+    let reply = client.send_to(route.context(), held.request(key, wait_ms));
     match reply.await {
         Reply::Response(Ok(_)) => Outcome::Locked,
         Reply::Response(Err(Error::Mvcc(MvccError::KeyIsLocked(_)))) => Outcome::TimedOut,

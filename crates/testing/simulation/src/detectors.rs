@@ -88,12 +88,9 @@ impl Peers {
 }
 
 async fn travel(cluster: &Cluster, from: u64, to: u64) {
-    let timer = &cluster.runtime.timer;
-    timer
-        .sleep(Duration::from_micros(cluster.rng.below(LATENCY_MICROS_MAX)))
-        .await;
+    cluster.random_delay(LATENCY_MICROS_MAX).await;
     while cluster.network.partitioned.lock().contains(&(from, to)) {
-        timer.sleep(RETRANSMIT).await;
+        cluster.runtime.timer.sleep(RETRANSMIT).await;
     }
 }
 

@@ -213,16 +213,8 @@ pub(crate) fn any_region(cluster: &Cluster) -> Option<(Route, Arc<Running>, Cont
     }
     let route = routes.swap_remove(cluster.rng.below(routes.len() as u64) as usize);
     let store = cluster.running(route.leader.get_store_id())?;
-    let ctx = context(&route);
+    let ctx = route.context();
     Some((route, store, ctx))
-}
-
-fn context(route: &Route) -> Context {
-    let mut ctx = Context::default();
-    ctx.set_region_id(route.region.get_id());
-    ctx.set_region_epoch(route.region.get_region_epoch().clone());
-    ctx.set_peer(route.leader.clone());
-    ctx
 }
 
 /// Awaits an admin operation with a timeout and logs the outcome. Failure is allowed.
@@ -259,7 +251,7 @@ async fn split_at(cluster: &Cluster, route: &Route, key: Vec<u8>) {
     if let Some(store) = cluster.running(route.leader.get_store_id()) {
         let what = format!("split region {} at {key:?}", route.region.get_id());
         let engine = store.storage.engine();
-        let split = engine.split_region(context(route), vec![Key::from_encoded(key)]);
+        let split = engine.split_region(route.context(), vec![Key::from_encoded(key)]);
         attempt(cluster, what, split).await;
     }
 }

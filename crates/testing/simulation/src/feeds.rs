@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -72,15 +71,6 @@ impl StoreFeeds {
     }
 }
 
-fn has_fault(cluster: &Cluster, one_in: u64) -> bool {
-    cluster.injecting_faults.load(Ordering::Relaxed) && cluster.rng.chance(1, one_in)
-}
-
-async fn travel(cluster: &Cluster) {
-    let latency = Duration::from_micros(cluster.rng.below(LATENCY_MICROS_MAX));
-    cluster.runtime.timer.sleep(latency).await;
-}
-
 /// Opens a stream from a client to a store.
 pub(crate) fn open(
     cluster: &Arc<Cluster>,
@@ -114,8 +104,8 @@ pub(crate) fn open(
         let incarnation = incarnation.clone();
 
         async move {
-            travel(&cluster).await;
-            if !incarnation.is_alive() || has_fault(&cluster, MESSAGES_PER_BREAK) {
+            cluster.random_delay(LATENCY_MICROS_MAX).await;
+            if !incarnation.is_alive() || cluster.has_fault(MESSAGES_PER_BREAK) {
                 cluster.count("feed broken");
                 return Err(CallError::NoResponse("the stream is broken".to_owned()));
             }
@@ -151,11 +141,11 @@ impl SimulatedGapStore {
     ) -> pd_client::Result<T> {
         let cluster = self.0.upgrade().ok_or(pd_client::Error::Closed)?;
 
-        travel(&cluster).await;
+        cluster.random_delay(LATENCY_MICROS_MAX).await;
         let result = access(&mut cluster.gaps.lock());
-        travel(&cluster).await;
+        cluster.random_delay(LATENCY_MICROS_MAX).await;
 
-        match has_fault(&cluster, CALLS_PER_FAILURE) {
+        match cluster.has_fault(CALLS_PER_FAILURE) {
             true => Err(pd_client::Error::Timeout { method: "gap log" }),
             false => Ok(result),
         }

@@ -1,22 +1,16 @@
 //! The flashback workload: a key range is restored to an earlier version while other clients write
 //! to it, and must then equal that version.
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use kvproto::kvrpcpb::{Context, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
-use storage::{Error, Flashback, PrepareFlashback};
-use tracker::TrackerHandle;
+use kvproto::kvrpcpb::{FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
 use txn_types::{Key, TimeStamp};
 
 use crate::client::{Client, Reply};
-use crate::cluster::StoreStorage;
+use crate::request::Request;
 use crate::transactions::Writes;
 
 /// The range to restore. No other workload has keys in it, but they share its regions.
 const RANGE: [&[u8]; 2] = [b"0", b"1"];
 const KEYS: [&[u8]; 4] = [b"0/0", b"0/1", b"0/2", b"0/3"];
-
-type ResponseFuture = BoxFuture<'static, Result<(), Error>>;
 
 /// Returns whether this key is in the flashback range. A flashback aborts transactions key by key,
 /// so their outcomes there cannot be checked.
@@ -53,31 +47,26 @@ pub(crate) async fn restore(client: &Client) {
     let expected = read(client, version).await;
     client.pause(1_000).await;
     let start = pd.timestamp().await;
-    let prepare = |store: &StoreStorage, ctx, start_key: Vec<u8>| {
-        let mut request = PrepareFlashbackToVersionRequest::default();
-        request.set_context(ctx);
-        request.set_start_ts(start.into_inner());
-        request.set_version(version.into_inner());
-        request.set_start_key(start_key);
-        request.set_end_key(RANGE[1].to_vec());
-        let command = PrepareFlashback::try_from(request).unwrap();
-        let done = store.sched_txn_command(command, TrackerHandle::default());
-        done.boxed()
+    let prepare = |start_key: Vec<u8>| PrepareFlashbackToVersionRequest {
+        start_ts: start.into_inner(),
+        version: version.into_inner(),
+        start_key,
+        end_key: RANGE[1].to_vec(),
+        ..Default::default()
     };
-    until_done(client, prepare).await;
+    while !everywhere(client, prepare).await {
+        client.pause(100).await;
+    }
+
     // Every retry uses the same commit timestamp.
     let commit = pd.timestamp().await;
-    let restore = |store: &StoreStorage, ctx, start_key: Vec<u8>| {
-        let mut request = FlashbackToVersionRequest::default();
-        request.set_context(ctx);
-        request.set_start_ts(start.into_inner());
-        request.set_version(version.into_inner());
-        request.set_commit_ts(commit.into_inner());
-        request.set_start_key(start_key);
-        request.set_end_key(RANGE[1].to_vec());
-        let command = Flashback::try_from(request).unwrap();
-        let done = store.sched_txn_command(command, TrackerHandle::default());
-        done.boxed()
+    let restore = |start_key: Vec<u8>| FlashbackToVersionRequest {
+        start_ts: start.into_inner(),
+        version: version.into_inner(),
+        commit_ts: commit.into_inner(),
+        start_key,
+        end_key: RANGE[1].to_vec(),
+        ..Default::default()
     };
     // After a lost response the client starts over, and finished work is skipped. A region that has
     // finished the flashback cannot be prepared again, so only the second phase shows when all
@@ -94,20 +83,8 @@ pub(crate) async fn restore(client: &Client) {
     client.cluster.count("flashback completed");
 }
 
-async fn until_done(
-    client: &Client,
-    request: impl Fn(&StoreStorage, Context, Vec<u8>) -> ResponseFuture + Send + Sync,
-) {
-    while !everywhere(client, &request).await {
-        client.pause(100).await;
-    }
-}
-
 /// Sends a request to every region of the range. Returns false if any of them fails.
-async fn everywhere(
-    client: &Client,
-    request: impl Fn(&StoreStorage, Context, Vec<u8>) -> ResponseFuture + Send + Sync,
-) -> bool {
+async fn everywhere<R: Request<()>>(client: &Client, request_from: impl Fn(Vec<u8>) -> R) -> bool {
     let mut from = RANGE[0].to_vec();
     loop {
         let encoded = Key::from_raw(&from);
@@ -115,7 +92,7 @@ async fn everywhere(
             return false;
         };
         let end = route.region.get_end_key().to_vec();
-        let reply = client.send_to(route, |store, ctx| request(store, ctx, from.clone()));
+        let reply = client.send_to(route.context(), request_from(from));
         match reply.await {
             Reply::Response(Ok(())) => {}
             Reply::Response(Err(error)) => {

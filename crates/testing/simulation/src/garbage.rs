@@ -16,7 +16,7 @@ use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
 use crate::client::{Client, Reply};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, StoreStorage};
 
 /// Interval at which a store polls the safe point.
 const POLL: Duration = Duration::from_millis(300);
@@ -72,7 +72,7 @@ async fn resolve_region(client: &Client, from: &[u8], safe_point: TimeStamp) -> 
     let route = client.cluster.pd.current_route(from)?;
     let end = route.region.get_end_key().to_vec();
     let start = (!from.is_empty()).then(|| Key::from_encoded_slice(from));
-    let reply = client.send_to(route, |store, ctx| {
+    let reply = client.send_to(route.context(), |store: &StoreStorage, ctx| {
         let tracker = TrackerHandle::default();
         store
             .scan_lock(ctx, safe_point, start, None, LOCKS, tracker)

@@ -4,18 +4,17 @@
 use std::time::Duration;
 
 use engine_traits::{Cf, Compression, KvEngine as _};
-use futures::future::join_all;
 use futures::{FutureExt as _, TryFutureExt as _, join};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::metapb::{PeerRole, Region};
 use raftstore::SstId;
-use tracker::TrackerHandle;
+use test_tools::requests;
 
-use crate::admin::Admin;
 use crate::client::{Client, Reply, is_in_doubt};
+use crate::cluster::StoreStorage;
 use crate::pd_cluster::Route;
 use crate::workloads::Workloads;
-use crate::{faults, healing, merges, play};
+use crate::{healing, merges, play};
 
 const FAULTS: Duration = Duration::from_secs(8);
 const IMPORTERS: usize = 3;
@@ -23,19 +22,15 @@ const IMPORTERS: usize = 3;
 const ATTEMPTS: usize = 2;
 
 pub(crate) async fn run(client: &Client) {
-    let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
-    let (clock, work) = (cluster.runtime.clock.clone(), Workloads::open(client).await);
+    let cluster = &client.cluster;
+    let clock = &cluster.runtime.clock;
+    let work = Workloads::open(client).await;
     merges::set_checker(cluster, cluster.rng.chance(1, 2)).await;
-    let (spawner, end, ticking) = (
-        &cluster.runtime.spawner,
-        clock.now() + FAULTS,
-        clock.clone(),
-    );
-    let mut tasks = work.spawn(client, 3, move || ticking.now() < end);
-    tasks.push(spawner.spawn(faults::inject(cluster.clone(), FAULTS)));
+
+    let (mut tasks, end) = work.spawn_under_faults(client, 3, FAULTS);
     for _ in 0..IMPORTERS {
         let (client, work, clock) = (client.clone(), work.clone(), clock.clone());
-        tasks.push(spawner.spawn(async move {
+        tasks.push(cluster.runtime.spawner.spawn(async move {
             while clock.now() < end {
                 client.pause(300).await;
                 if !client.only_reads() {
@@ -45,19 +40,14 @@ pub(crate) async fn run(client: &Client) {
             }
         }));
     }
-    let ended = admin.in_time("clients did not finish", join_all(tasks));
-    for ended in ended.await {
-        ended.expect("a simulation task failed");
-    }
+    cluster.join_tasks(tasks).await;
+
     merges::set_checker(cluster, false).await;
-    let checks = async {
-        work.registers.check(client).await;
-        work.check_transactions(client).await;
-    };
-    admin.in_time("the checks did not end", checks).await;
-    play::settle(client, &clock).await;
+    let checks = work.check(client);
+    cluster.in_time("the checks did not end", checks).await;
+    play::settle(client, clock).await;
     let checked = healing::check_consistency(cluster);
-    admin.in_time("the consistency check", checked).await;
+    cluster.in_time("the consistency check", checked).await;
 }
 
 impl Client {
@@ -77,10 +67,7 @@ impl Client {
         let Some(sst) = self.stage(&route.region, &keys, value) else {
             return Reply::Unreachable;
         };
-        let put = self.send_to(route.clone(), |store, ctx| {
-            let (pair, tracker) = ((contended.clone(), b"put".into()), TrackerHandle::default());
-            store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-        });
+        let put = self.send_to(route.context(), requests::raw_put(&contended, "put"));
         join!(self.send_ingest(route, &sst), put).0
     }
 
@@ -127,7 +114,7 @@ impl Client {
     async fn send_ingest(&self, mut route: Route, sst: &SSTMeta) -> Reply<()> {
         let (cluster, mut outcome) = (&self.cluster, Reply::Unreachable);
         for _ in 0..ATTEMPTS {
-            let reply = self.send_to(route.clone(), |store, ctx| {
+            let reply = self.send_to(route.context(), |store: &StoreStorage, ctx| {
                 let ingest = store.engine().ingest(ctx, vec![sst.clone()], None);
                 ingest.err_into().boxed()
             });

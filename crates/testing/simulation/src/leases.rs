@@ -10,6 +10,7 @@ use kvproto::metapb::Region;
 use txn_types::TimeStamp;
 
 use crate::cluster::Cluster;
+use crate::pd_cluster::overlap;
 
 /// Checks the leases right after `winner` has won the election of `term`. Its votes may have been
 /// queued while it was paused, so a later term may have begun, whose leader may hold a lease.
@@ -45,12 +46,6 @@ fn check_parent(cluster: &Cluster, region_id: u64, winner: u64) {
 
 fn is_before(region: &Region, other: &Region) -> bool {
     region.get_region_epoch().get_version() < other.get_region_epoch().get_version()
-}
-
-/// Returns whether the key ranges of two regions overlap.
-fn overlap(one: &Region, other: &Region) -> bool {
-    let begins_before_end_of = |it: &Region, end: &[u8]| end.is_empty() || it.get_start_key() < end;
-    begins_before_end_of(one, other.get_end_key()) && begins_before_end_of(other, one.get_end_key())
 }
 
 /// Returns the term in which a store would serve a lease read, if it would.

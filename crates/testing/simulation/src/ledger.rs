@@ -3,12 +3,9 @@
 use std::collections::BTreeSet;
 
 use engine_traits::{Cf, Peekable as _};
-use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raft_log_engine::RaftLog as _;
-use storage::RawGetCommand;
-use test_tools::Outcome;
-use tracker::TrackerHandle;
+use test_tools::{Outcome, requests};
 
 use crate::client::{Client, Reply, is_in_doubt};
 use crate::cluster::Cluster;
@@ -36,10 +33,7 @@ impl Ledger {
         let number = self.writes.lock().len();
         let key = [prefix, format!("/ledger/{number:05}").as_bytes()].concat();
         self.writes.lock().push((key.clone(), Outcome::Unknown));
-        let reply = client.send(&key, |store, ctx| {
-            let (pair, tracker) = ((key.clone(), VALUE.to_vec()), TrackerHandle::default());
-            store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-        });
+        let reply = client.send(&key, requests::raw_put(&key, VALUE));
         let outcome = match reply.await {
             Reply::Response(Ok(())) => Outcome::Committed,
             Reply::Response(Err(error)) if is_in_doubt(&error) => Outcome::Unknown,
@@ -96,12 +90,7 @@ impl Ledger {
     pub(crate) async fn check(&self, client: &Client) {
         let writes = self.writes.lock().clone();
         for (key, outcome) in writes {
-            let read = client.send_with_retry(&key, |store, ctx| {
-                let tracker = TrackerHandle::default();
-                store
-                    .raw_get(RawGetCommand::new(ctx, key.clone(), tracker))
-                    .boxed()
-            });
+            let read = client.send_with_retry(&key, requests::raw_get(&key));
             let (found, name) = (read.await.unwrap(), key.escape_ascii());
             match outcome {
                 Outcome::Committed if !self.lost.lock().contains(&key) => {

@@ -42,6 +42,7 @@ mod races;
 mod registers;
 mod replica_reads;
 mod replicas;
+mod request;
 mod rules;
 mod seeds;
 mod sizes;
@@ -55,5 +56,5 @@ mod unsafe_recovery;
 mod watch;
 mod workloads;
 
-pub use play::{Report, Scenario, play, play_scenario};
-pub use seeds::{first_failure, first_failure_in};
+pub use play::{Report, Scenario, play};
+pub use seeds::first_failure;

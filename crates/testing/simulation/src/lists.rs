@@ -35,13 +35,8 @@ impl Lists {
             self.history.lock().append(number, which);
         }
 
-        loop {
-            let (start, _guard) = client.cluster.pd.begin().await;
-            if client.write(start, &writes).await == Outcome::Committed {
-                return self.history.lock().end(number, Outcome::Committed);
-            }
-            client.pause(10).await;
-        }
+        client.write_until_committed(&writes).await;
+        self.history.lock().end(number, Outcome::Committed);
     }
 
     /// Reads some lists at the start timestamp and appends to some of them.

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     let start = clock.now();
     let sum = Mutex::new(Sum::default());
     let last = seed.saturating_add(iterations.saturating_sub(1));
-    let failed = simulation::first_failure_in(scenario, seed..=last, |_, report| {
+    let failed = simulation::first_failure(scenario, seed..=last, |_, report| {
         if iterations == 1 {
             report.told.iter().for_each(|line| println!("{line}"));
         }

@@ -11,22 +11,14 @@ use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use pd::{FatalHandler, PdConfig, PdInstance};
 use pd_group::{ELECTION_TIMEOUT, FenceRequests, Member, Start, bootstrap};
-use raft_log_engine::MemoryLog;
 use raftkv::{Inbox, Transport};
 use raftstore::SnapshotFiles;
 use runtime::{Rng, Runtime, Stepper};
-use tempfile::TempDir;
 
-use crate::cluster::copy_of;
+use crate::cluster::Disks;
 
 /// Maximum drift of a member's clock, in parts per million.
 const DRIFT_MAX: u64 = 20_000;
-
-struct Disks {
-    engine: MemEngine,
-    log: MemoryLog,
-    snapshots: TempDir,
-}
 
 struct Running {
     member: Arc<Member<MemEngine>>,
@@ -129,12 +121,7 @@ impl Group {
 
     /// Gives a member empty disks.
     pub fn new_disks(&self, id: u64) {
-        let disks = Disks {
-            engine: MemEngine::default(),
-            log: MemoryLog::default(),
-            snapshots: TempDir::new().unwrap(),
-        };
-        self.disks.lock().insert(id, disks);
+        self.disks.lock().insert(id, Disks::default());
     }
 
     /// Returns the ids of all members that have disks, running or not.
@@ -184,7 +171,7 @@ impl Group {
                 alive: alive.clone(),
                 runtime: runtime.clone(),
             }),
-            snapshots: disks.snapshots.path().to_owned(),
+            snapshots: disks.files.path().to_owned(),
             election_timeout: ELECTION_TIMEOUT,
             config: PdConfig {
                 on_fatal: on_fatal.clone(),
@@ -209,12 +196,9 @@ impl Group {
             return;
         };
         ended.alive.store(false, Ordering::Relaxed);
-        let mut disks = self.disks.lock();
-        let disks = disks.get_mut(&id).unwrap();
+
         let seed = self.rng.u64();
-        disks.engine = disks.engine.crash_torn(seed);
-        disks.log = disks.log.crash_torn(seed);
-        disks.snapshots = copy_of(&disks.snapshots);
+        self.disks.lock().get_mut(&id).unwrap().crash(seed, seed);
         drop(ended);
     }
 
@@ -275,5 +259,3 @@ impl Group {
         }
     }
 }
-
-impl Group {}

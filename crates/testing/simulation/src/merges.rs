@@ -1,7 +1,5 @@
 //! Region merges during a run: those of PD's merge checker, and those that race with other changes.
 
-use std::time::Duration;
-
 use kvproto::raft_serverpb::PeerState;
 use raftstore::states;
 use serde_json::json;
@@ -48,8 +46,7 @@ pub(crate) async fn merge(cluster: &Cluster, races: bool) {
     drop(store);
     let split = async {
         if races && cluster.rng.chance(1, 3) {
-            let pause = Duration::from_micros(cluster.rng.below(20_000));
-            cluster.runtime.timer.sleep(pause).await;
+            cluster.random_delay(20_000).await;
             faults::split_inside(cluster, target).await;
         }
     };

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
-use futures::future::join_all;
 use kvproto::metapb::{Peer, PeerRole};
 use pd_core::stores::is_removed;
 use runtime::Rng;
@@ -94,17 +93,10 @@ pub(crate) async fn run(client: Client) {
         }
     }
     is_working.store(false, Ordering::Relaxed);
-    for ended in admin
-        .in_time("clients did not finish", join_all(tasks))
-        .await
-    {
-        ended.expect("a simulation task failed");
-    }
-    let checks = async {
-        work.registers.check(&client).await;
-        work.check_transactions(&client).await;
-    };
-    admin
+    cluster.join_tasks(tasks).await;
+
+    let checks = work.check(&client);
+    cluster
         .in_time("the checks of the histories timed out", checks)
         .await;
     check_end(&admin, &client).await;
@@ -117,7 +109,7 @@ pub(crate) async fn check_end(admin: &Admin, client: &Client) {
     admin.until_healthy().await;
     play::settle(client, &cluster.runtime.clock).await;
     let checked = healing::check_consistency(cluster);
-    admin
+    cluster
         .in_time("the consistency check timed out", checked)
         .await;
     let stores = admin.registered().await;
@@ -203,7 +195,7 @@ impl Operations {
         self.admin.health().await;
         let reads = self.work.registers.check(&self.client);
         let failure = format!("keys are unavailable without store {store_id}");
-        self.admin.in_time(&failure, reads).await;
+        cluster.in_time(&failure, reads).await;
     }
 
     async fn restart(&self, store_id: u64) {
@@ -313,7 +305,9 @@ impl Operations {
                 admin.pause(1_000).await;
             }
         };
-        admin.in_time("a decommission does not end", removal).await;
+        cluster
+            .in_time("a decommission does not end", removal)
+            .await;
         // A step that adds a learner may be in flight. PD promotes only learners that it knows, and
         // `check_end` requires that it has removed this one.
         let votes = |it: &Peer| it.get_store_id() == store_id && it.get_role() != PeerRole::Learner;

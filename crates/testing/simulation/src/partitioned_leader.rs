@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use tracker::TrackerHandle;
+use test_tools::requests;
 
 use crate::client::{Client, Reply};
 use crate::cluster::STORES;
@@ -28,10 +27,7 @@ pub(crate) async fn check(client: &Client) {
     let twice = async {
         // The second write arrives after the store has detected the partition.
         for _ in 0..2 {
-            let written = client.send_to(route.clone(), |store, ctx| {
-                let (pair, tracker) = ((KEY.to_vec(), b"cut".to_vec()), TrackerHandle::default());
-                store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-            });
+            let written = client.send_to(route.context(), requests::raw_put(KEY, "cut"));
             match written.await {
                 Reply::Lost => return false,
                 Reply::Response(result) => cluster.log_event(format!("the write gets {result:?}")),

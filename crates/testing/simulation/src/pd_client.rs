@@ -1,7 +1,6 @@
 //! A store's PD client, which calls the simulated PD members directly. The server's own heartbeats
 //! and event handling run on top of it, and it uses the real outbox for region heartbeats.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -208,7 +207,7 @@ impl PdClient for SimulatedPdClient {
 
     fn get_tso(&self, _count: u32) -> BoxFuture<Result<TimeStamp>> {
         self.call(async |cluster, pd| {
-            if cluster.injecting_faults.load(Ordering::Relaxed) && cluster.rng.chance(1, 2) {
+            if cluster.has_fault(2) {
                 let delay = Duration::from_millis(cluster.rng.below(TSO_DELAY_MS_MAX));
                 cluster.runtime.timer.sleep(delay).await;
             }

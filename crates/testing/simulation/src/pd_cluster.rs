@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvproto::kvrpcpb::Context;
 use kvproto::metapb::{Peer, Region, Store};
 use kvproto::pdpb::RegionHeartbeatRequest;
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use runtime::{Rng, Runtime, Stepper};
 use serde_json::{Value, json};
 use txn_types::TimeStamp;
 
+use crate::cluster::first_region;
 use crate::members::Group;
 
 /// Timeout of a PD request.
@@ -51,10 +53,27 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// Returns the context of a request to the leader.
+    pub(crate) fn context(&self) -> Context {
+        let mut ctx = Context::default();
+        ctx.set_region_id(self.region.get_id());
+        ctx.set_region_epoch(self.region.get_region_epoch().clone());
+        ctx.set_peer(self.leader.clone());
+        ctx
+    }
+
     fn holds(&self, key: &[u8]) -> bool {
         let end = self.region.get_end_key();
         self.region.get_start_key() <= key && (end.is_empty() || key < end)
     }
+}
+
+/// Returns whether the key ranges of two regions overlap.
+pub(crate) fn overlap(one: &Region, other: &Region) -> bool {
+    let ends_after =
+        |region: &Region, key: &[u8]| region.end_key.is_empty() || *region.end_key > *key;
+
+    ends_after(one, &other.start_key) && ends_after(other, &one.start_key)
 }
 
 /// Keeps the GC safe point below a timestamp until it is dropped.
@@ -239,11 +258,7 @@ impl PdCluster {
     pub(crate) async fn open(&self, mut stores: Vec<Store>) {
         let pd = self.leader().await;
         // Bootstrap takes one peer. PD learns of the others from the first region heartbeat.
-        let mut region = Region::default();
-        region.set_id(2);
-        region.mut_region_epoch().set_conf_ver(1);
-        region.mut_region_epoch().set_version(1);
-        region.mut_peers().push(crate::cluster::peer(11, 1));
+        let region = first_region(1);
         pd.ids(IDS_TAKEN).await.unwrap();
         pd.bootstrap(stores.remove(0), region).await.unwrap();
         for store in stores {
@@ -345,14 +360,8 @@ impl PdCluster {
             let epoch = route.region.get_region_epoch();
             (epoch.get_version(), epoch.get_conf_ver(), route.term)
         };
-        let overlapping = |known: &Route| {
-            let (one, other) = (&known.region, &new.region);
-            let ends_behind = |region: &Region, key: &[u8]| {
-                region.get_end_key().is_empty() || region.get_end_key() > key
-            };
-            ends_behind(one, other.get_start_key()) && ends_behind(other, one.get_start_key())
-        };
-        let known: Vec<_> = routes.values().filter(|it| overlapping(it)).collect();
+        let overlaps = |known: &&Route| overlap(&known.region, &new.region);
+        let known: Vec<_> = routes.values().filter(overlaps).collect();
         let is_older = |known: &&Route| match known.region.get_id() == new.region.get_id() {
             true => age(&new) < age(known),
             false => age(&new).0 < age(known).0,

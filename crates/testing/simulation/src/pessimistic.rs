@@ -1,13 +1,10 @@
 //! Pessimistic locks on the client side: acquiring them, keeping them alive and rolling them back.
 
-use futures::FutureExt as _;
-use kvproto::kvrpcpb::{
-    Mutation, Op, PessimisticLockRequest, PessimisticRollbackRequest, TxnHeartBeatRequest,
-};
+use kvproto::kvrpcpb::PessimisticLockRequest;
 use mvcc::{Error as MvccError, WriteConflictReason};
-use storage::{AcquirePessimisticLock, Error, KeyLocked, PessimisticRollback, TxnHeartBeat};
-use tracker::TrackerHandle;
-use txn_types::{Key, TimeStamp};
+use storage::{Error, KeyLocked};
+use test_tools::requests;
+use txn_types::TimeStamp;
 
 use crate::client::Client;
 use crate::pd_cluster::TsGuard;
@@ -46,14 +43,11 @@ impl Held {
 
     /// Builds the lock request for one key.
     pub(crate) fn request(&self, key: &[u8], wait_ms: i64) -> PessimisticLockRequest {
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(key.to_vec());
-        let mut request = PessimisticLockRequest::default();
-        request.mut_mutations().push(mutation);
+        let start_ts = self.start.into_inner();
+        let for_update_ts = self.for_update_ts.into_inner();
+
+        let mut request = requests::pessimistic_lock([key], start_ts, for_update_ts);
         request.set_primary_lock(self.primary().clone());
-        request.set_start_version(self.start.into_inner());
-        request.set_for_update_ts(self.for_update_ts.into_inner());
         request.set_lock_ttl(self.ttl_ms);
         request.set_is_first_lock(self.keys.len() == 1);
         request.set_wait_timeout(wait_ms);
@@ -68,19 +62,9 @@ impl Client {
         if !held.keys.iter().any(|it| it == key) {
             held.keys.push(key.to_vec());
         }
-        let encoded = Key::from_raw(key);
         loop {
             held.for_update_ts = self.cluster.pd.timestamp().await;
-            let request = held.request(key, WAIT_MS);
-            let locked = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
-                let mut request = request.clone();
-                request.set_context(ctx);
-                let command = AcquirePessimisticLock::try_from(request).unwrap();
-                store
-                    .sched_txn_command(command, TrackerHandle::default())
-                    .boxed()
-            });
-            match locked.await {
+            match self.call(key, held.request(key, WAIT_MS)).await {
                 Ok(mut locked) => match locked.keys.pop() {
                     Some(KeyLocked::Value(Some(value))) => return Some(value),
                     result => panic!("unexpected lock of {key:?} by {}: {result:?}", held.start),
@@ -106,19 +90,8 @@ impl Client {
 
     /// Extends the TTL of the primary lock, which may be gone already.
     pub(crate) async fn heartbeat(&self, held: &Held, ttl_ms: u64) {
-        let primary = Key::from_raw(held.primary());
-        let response = self.send_with_retry(primary.as_encoded(), |store, ctx| {
-            let mut request = TxnHeartBeatRequest::default();
-            request.set_context(ctx);
-            request.set_primary_lock(held.primary().clone());
-            request.set_start_version(held.start.into_inner());
-            request.set_advise_lock_ttl(ttl_ms);
-            let command = TxnHeartBeat::try_from(request).unwrap();
-            store
-                .sched_txn_command(command, TrackerHandle::default())
-                .boxed()
-        });
-        match response.await {
+        let request = requests::heartbeat(held.primary(), held.start.into_inner(), ttl_ms);
+        match self.call(held.primary(), request).await {
             Ok(_) => self.cluster.count("transaction kept alive"),
             Err(Error::Mvcc(MvccError::TxnNotFound { .. })) => {}
             Err(error) => panic!("heartbeat of {} failed: {error}", held.start),
@@ -127,24 +100,12 @@ impl Client {
 
     /// Rolls back all pessimistic locks of a transaction.
     pub(crate) async fn release_locks(&self, held: &Held) {
-        for key in &held.keys {
-            self.unlock(key, held).await;
-        }
-    }
+        let start_ts = held.start.into_inner();
+        let for_update_ts = held.for_update_ts.into_inner();
 
-    async fn unlock(&self, key: &[u8], held: &Held) {
-        let encoded = Key::from_raw(key);
-        let done = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
-            let mut request = PessimisticRollbackRequest::default();
-            request.set_context(ctx);
-            request.set_start_version(held.start.into_inner());
-            request.set_for_update_ts(held.for_update_ts.into_inner());
-            request.mut_keys().push(key.to_vec());
-            let command = PessimisticRollback::try_from(request).unwrap();
-            store
-                .sched_txn_command(command, TrackerHandle::default())
-                .boxed()
-        });
-        done.await.unwrap();
+        for key in &held.keys {
+            let request = requests::pessimistic_rollback([key], start_ts, for_update_ts);
+            self.call(key, request).await.unwrap();
+        }
     }
 }

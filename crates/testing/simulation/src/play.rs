@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use runtime::{Clock, Stepper};
 
 use crate::client::Client;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PHASE_TIMEOUT};
 use crate::deadlocks;
 use crate::failover;
 use crate::faults;
@@ -28,8 +27,6 @@ use crate::{admin, ingest, operations, races, rules, unsafe_recovery, watch};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
-/// Timeout of each phase, in simulated time.
-const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between two comparisons of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of clients that hold locks during leader transfers: more than there are locks, so that
@@ -101,23 +98,13 @@ impl Drop for LogOnPanic {
     }
 }
 
-/// Runs [`Scenario::Faults`] for one seed.
-///
-/// # Panics
-///
-/// Panics if a property is violated.
-#[must_use]
-pub fn play(seed: u64) -> Report {
-    play_scenario(Scenario::Faults, seed)
-}
-
 /// Runs a scenario for one seed.
 ///
 /// # Panics
 ///
 /// Panics if a property is violated. The message names the violation, and the seed reproduces it.
 #[must_use]
-pub fn play_scenario(scenario: Scenario, seed: u64) -> Report {
+pub fn play(scenario: Scenario, seed: u64) -> Report {
     let stepper = Stepper::new(seed);
     let cluster = Cluster::new(&stepper, scenario);
     let log_on_panic = LogOnPanic(cluster.clone());
@@ -163,42 +150,29 @@ async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
 async fn run_faults(client: Client) {
     let cluster = client.cluster.clone();
     let clock = cluster.runtime.clock.clone();
-    let timer = &cluster.runtime.timer;
     match cluster.start {
         Start::GrowingIdle => {
-            let grown = timer
-                .timeout(PHASE_TIMEOUT, growth::crash_first_voter(&cluster))
-                .await;
-            if grown.is_err() {
-                cluster.log_regions().await;
-            }
-            grown.expect("the first region did not grow, or elected no other leader");
+            let failure = "the first region did not grow, or elected no other leader";
+            let growth = growth::crash_first_voter(&cluster);
+            cluster.in_time(failure, growth).await;
         }
         Start::GrowingUnderFaults => cluster.count("clients started with one voter"),
         Start::ThreeVoters => {}
     }
     let work = Workloads::open(&client).await;
     merges::set_checker(&cluster, cluster.rng.chance(1, 2)).await;
-    let all = timer
-        .timeout(PHASE_TIMEOUT, fault_phase(&client, &work, &clock))
-        .await;
-    if all.is_err() {
-        cluster.log_regions().await;
-    }
-    all.expect("clients did not finish after the faults were healed");
+    fault_phase(&client, &work, &clock).await;
+
     merges::set_checker(&cluster, false).await;
-    let checked = timer
-        .timeout(PHASE_TIMEOUT, work.registers.check(&client))
-        .await;
-    checked.expect("register check timed out after the faults were healed");
+    let check = work.registers.check(&client);
+    cluster.in_time("the register check timed out", check).await;
     settle(&client, &clock).await;
-    let calm = timer
-        .timeout(PHASE_TIMEOUT, calm(&client, &work, &clock))
+
+    calm(&client, &work, &clock).await;
+    let check = work.check_transactions(&client);
+    cluster
+        .in_time("a transaction check timed out", check)
         .await;
-    calm.expect("clients did not finish in the fault-free phase");
-    let checks = work.check_transactions(&client);
-    let checked = timer.timeout(PHASE_TIMEOUT, checks).await;
-    checked.expect("transaction checks timed out after the faults were healed");
     settle(&client, &clock).await;
     merges::count(&cluster);
     stalled_split::check(&client).await;
@@ -206,10 +180,8 @@ async fn run_faults(client: Client) {
     partitioned_leader::check(&client).await;
     settle(&client, &clock).await;
     failover::check(&cluster).await;
-    let checked = timer
-        .timeout(PHASE_TIMEOUT, deadlocks::check(&client))
-        .await;
-    checked.expect("deadlock check timed out after the detector moved");
+    let check = deadlocks::check(&client);
+    cluster.in_time("the deadlock check timed out", check).await;
     settle(&client, &clock).await;
     pd_client::check_outboxes(&cluster).await;
     slow_disks::check(&cluster).await;
@@ -247,9 +219,7 @@ async fn fault_phase(client: &Client, work: &Arc<Workloads>, clock: &Clock) {
     let mut tasks = vec![spawner.spawn(faults::inject(cluster.clone(), FAULTS))];
     let ticking = clock.clone();
     tasks.extend(work.spawn(client, 1, move || ticking.now() < end));
-    for ended in join_all(tasks).await {
-        ended.expect("a simulation task failed");
-    }
+    cluster.join_tasks(tasks).await;
 }
 
 /// Lets clients hold locks during leader transfers and splits.
@@ -265,9 +235,7 @@ async fn calm(client: &Client, work: &Arc<Workloads>, clock: &Clock) {
             }
         }));
     }
-    for ended in join_all(tasks).await {
-        ended.expect("a simulation task failed");
-    }
+    cluster.join_tasks(tasks).await;
 }
 
 /// Waits until no store is paused and the replicas of every region are equal.
@@ -285,13 +253,8 @@ pub(crate) async fn settle(client: &Client, clock: &Clock) {
             panic!("{difference}");
         }
         // Each store runs GC on its own, so replicas are equal only once all garbage is gone.
-        let collected = cluster
-            .runtime
-            .timer
-            .timeout(PHASE_TIMEOUT, garbage::collect(client));
-        collected
-            .await
-            .expect("GC timed out after the faults were healed");
+        let gc = garbage::collect(client);
+        cluster.in_time("GC timed out", gc).await;
         cluster.runtime.timer.sleep(POLL_INTERVAL).await;
     }
 }

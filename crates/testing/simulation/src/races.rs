@@ -6,15 +6,13 @@ use std::time::Duration;
 use engine_traits::{Cf, Peekable as _};
 use futures::{FutureExt as _, TryFutureExt as _, join};
 use kv::Engine as _;
+use kvproto::kvrpcpb::Context;
 use kvproto::metapb::{Peer, PeerRole};
-use storage::{GetCommand, RawGetCommand};
-use test_tools::Outcome;
-use tracker::TrackerHandle;
+use test_tools::{Outcome, requests};
 use txn_types::{Key, TimeStamp};
 
-use crate::admin::Admin;
 use crate::client::{Client, Reply};
-use crate::cluster::STORES;
+use crate::cluster::{STORES, StoreStorage};
 use crate::faults::APPLIERS;
 use crate::pd_cluster::Route;
 use crate::play;
@@ -33,7 +31,7 @@ struct Pair<'a> {
 }
 
 pub(crate) async fn run(client: &Client) {
-    let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
+    let cluster = &client.cluster;
     cluster.pd.halt_scheduling(true).await;
     for number in 0..7 {
         let race = async {
@@ -48,7 +46,7 @@ pub(crate) async fn run(client: &Client) {
                 _ => pair.leader_is_deposed_while_apply_is_stuck().await,
             }
         };
-        admin.in_time("a race did not end", race).await;
+        cluster.in_time("a race did not end", race).await;
         cluster.network.heal();
         play::settle(client, &cluster.runtime.clock).await;
     }
@@ -67,7 +65,7 @@ impl Pair<'_> {
             };
             while !starts_region() {
                 let at = vec![Key::from_encoded(key.clone())];
-                let split = client.send(key, |store, ctx| {
+                let split = client.send(key, |store: &StoreStorage, ctx| {
                     store.engine().split_region(ctx, at).err_into().boxed()
                 });
                 split.await;
@@ -109,17 +107,12 @@ impl Pair<'_> {
     }
 
     async fn try_put(&self, half: usize, value: u8) -> bool {
-        let pair = (self.keys[half].clone(), vec![value]);
-
-        self.try_put_pair(half, pair).await
+        self.try_put_pair(half, &self.keys[half], &[value]).await
     }
 
-    async fn try_put_pair(&self, half: usize, pair: (Vec<u8>, Vec<u8>)) -> bool {
-        let reply = self.client.send_to(self.route(half), |store, ctx| {
-            store
-                .raw_put(ctx, String::new(), pair, 0, TrackerHandle::default())
-                .boxed()
-        });
+    async fn try_put_pair(&self, half: usize, key: &[u8], value: &[u8]) -> bool {
+        let put = requests::raw_put(key, value);
+        let reply = self.client.send_to(self.route(half).context(), put);
         matches!(reply.await, Reply::Response(Ok(())))
     }
 
@@ -129,17 +122,19 @@ impl Pair<'_> {
         }
     }
 
+    /// Returns the context of a request to one replica of the source.
+    fn context_of(&self, replica: &Peer) -> Context {
+        let mut ctx = self.route(0).context();
+        ctx.set_peer(replica.clone());
+        ctx
+    }
+
     /// Reads the source's key on one of its replicas.
-    async fn get(&self, leader: Peer) -> Option<Vec<u8>> {
-        let (key, route) = (self.keys[0].clone(), self.route(0));
-        let reply = self
-            .client
-            .send_to(Route { leader, ..route }, |store, mut ctx| {
-                ctx.set_replica_read(true);
-                store
-                    .raw_get(RawGetCommand::new(ctx, key, TrackerHandle::default()))
-                    .boxed()
-            });
+    async fn get(&self, replica: &Peer) -> Option<Vec<u8>> {
+        let mut ctx = self.context_of(replica);
+        ctx.set_replica_read(true);
+
+        let reply = self.client.send_to(ctx, requests::raw_get(&self.keys[0]));
         match reply.await {
             Reply::Response(Ok(found)) => found,
             _ => None,
@@ -166,24 +161,15 @@ impl Pair<'_> {
 
     /// Returns whether a replica serves a stale read, which must see [`Pair::commit`].
     async fn stale_read(&self, replica: &Peer, ts: TimeStamp) -> bool {
-        let (leader, key, route) = (
-            replica.clone(),
-            Key::from_raw(&self.txn_key()),
-            self.route(0),
-        );
-        let reply = self
-            .client
-            .send_to(Route { leader, ..route }, |store, mut ctx| {
-                ctx.set_stale_read(true);
-                store
-                    .get(GetCommand::new(ctx, key, ts, TrackerHandle::default()))
-                    .boxed()
-            });
-        let Reply::Response(Ok(found)) = reply.await else {
+        let mut ctx = self.context_of(replica);
+        ctx.set_stale_read(true);
+
+        let get = requests::get(self.txn_key(), ts.into_inner());
+        let Reply::Response(Ok(found)) = self.client.send_to(ctx, get).await else {
             return false;
         };
         assert!(
-            found.is_some_and(|it| it.value == TXN_VALUE),
+            found.as_deref() == Some(TXN_VALUE),
             "a stale read misses a committed write"
         );
         true
@@ -196,7 +182,8 @@ impl Pair<'_> {
         }
 
         let target = self.route(1).region;
-        let reply = self.client.send_to(self.route(0), |store, ctx| {
+        let ctx = self.route(0).context();
+        let reply = self.client.send_to(ctx, |store: &StoreStorage, ctx| {
             store.engine().merge_region(ctx, target).err_into().boxed()
         });
         matches!(reply.await, Reply::Response(Ok(_)))
@@ -211,8 +198,8 @@ impl Pair<'_> {
         let hang =
             |store_id, millis| cluster.hang(store_id, APPLIERS, Duration::from_millis(millis));
         let reads = async {
-            let earlier = self.get(follower.clone()).await;
-            let later = self.get(leader.clone()).await;
+            let earlier = self.get(&follower).await;
+            let later = self.get(&leader).await;
             if earlier.is_some() && later.is_some() {
                 assert!(
                     earlier <= later,
@@ -251,7 +238,7 @@ impl Pair<'_> {
             let value = vec![2; SMALL_APPLY_BACKLOG as usize];
 
             self.sleep(100).await;
-            self.try_put_pair(0, (key, value)).await
+            self.try_put_pair(0, &key, &value).await
         };
         join!(hang, stuck_write, backlog);
 

@@ -1,11 +1,8 @@
 //! The register workload: clients write and read raw keys, and the history must be linearizable.
 
-use futures::FutureExt as _;
 use parking_lot::Mutex;
-use storage::RawGetCommand;
-use test_tools::LogicalClock;
 use test_tools::registers::Register;
-use tracker::TrackerHandle;
+use test_tools::{LogicalClock, requests};
 
 use crate::client::{Client, Reply, is_in_doubt};
 
@@ -20,11 +17,7 @@ pub(crate) struct Registers {
 impl Registers {
     pub(crate) async fn put(&self, client: &Client) {
         let put = |key: &'static [u8], value: u64| {
-            let pair = (key.to_vec(), value.to_string().into_bytes());
-            client.send(key, |store, ctx| {
-                let tracker = TrackerHandle::default();
-                store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-            })
+            client.send(key, requests::raw_put(key, value.to_string()))
         };
         self.write(client, put).await;
     }
@@ -70,12 +63,7 @@ impl Registers {
     async fn read(&self, client: &Client, which: usize) -> bool {
         let key = KEYS[which].as_bytes().to_vec();
         let began = self.clock.next();
-        let reply = client.send_read(&key, |store, ctx| {
-            let tracker = TrackerHandle::default();
-            store
-                .raw_get(RawGetCommand::new(ctx, key.clone(), tracker))
-                .boxed()
-        });
+        let reply = client.send_read(&key, requests::raw_get(&key));
         let Reply::Response(Ok(found)) = reply.await else {
             return false;
         };

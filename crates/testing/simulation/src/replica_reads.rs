@@ -2,15 +2,13 @@
 //! workloads. A stale read at a replica's safe timestamp must equal the leader's read.
 
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use kvproto::kvrpcpb::Context;
-use storage::{Error, GetCommand};
-use tracker::TrackerHandle;
+use test_tools::requests;
 use txn_types::Key;
 
 use crate::client::{Client, Reply};
 use crate::cluster::StoreStorage;
 use crate::pd_cluster::Route;
+use crate::request::Request;
 
 /// The stale reads of one call.
 const STALE_READS: usize = 6;
@@ -26,11 +24,7 @@ impl Client {
     }
 
     /// Sends one read, which is a follower read at times.
-    pub(crate) async fn send_read<T>(
-        &self,
-        key: &[u8],
-        request: impl FnOnce(&StoreStorage, Context) -> BoxFuture<'static, Result<T, Error>> + Send,
-    ) -> Reply<T> {
+    pub(crate) async fn send_read<T>(&self, key: &[u8], request: impl Request<T>) -> Reply<T> {
         let route = self
             .any_replica(key)
             .filter(|_| self.cluster.rng.chance(1, 3));
@@ -39,11 +33,10 @@ impl Client {
         };
         let leader = self.cluster.pd.current_route(key).map(|it| it.leader);
         let is_follower = leader.as_ref() != Some(&route.leader);
-        let reply = self.send_to(route, |store, mut ctx| {
-            ctx.set_replica_read(true);
-            request(store, ctx)
-        });
-        let reply = reply.await;
+
+        let mut ctx = route.context();
+        ctx.set_replica_read(true);
+        let reply = self.send_to(ctx, request).await;
         if is_follower && matches!(reply, Reply::Response(Ok(_))) {
             self.cluster.count("follower read served");
         }
@@ -61,16 +54,17 @@ impl Client {
             let Some(route) = self.any_replica(key.as_encoded()) else {
                 continue;
             };
-            let reply = self.send_to(route, |store, mut ctx| {
+
+            let mut ctx = route.context();
+            ctx.set_stale_read(true);
+            let reply = self.send_to(ctx, |store: &StoreStorage, ctx| {
                 let end = [key.as_encoded(), &[0]].concat();
                 let ts = kv::Engine::safe_ts(store.engine(), key.as_encoded(), &end).max(oldest);
-                ctx.set_stale_read(true);
-                let command = GetCommand::new(ctx, key.clone(), ts, TrackerHandle::default());
-                let found = store.get(command);
+                let found = requests::get(&raw, ts.into_inner()).start(store, ctx);
                 found.map(move |found| Ok((ts, found?))).boxed()
             });
             if let Reply::Response(Ok((ts, found))) = reply.await {
-                seen.push((raw, ts, found.map(|it| it.value)));
+                seen.push((raw, ts, found));
             }
         }
         for (key, ts, found) in seen {

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use kvproto::metapb::{PeerRole, Store};
 use serde_json::{Value, json};
 
@@ -11,7 +10,7 @@ use crate::admin::Admin;
 use crate::client::Client;
 use crate::pd_cluster::Route;
 use crate::workloads::Workloads;
-use crate::{faults, merges, play};
+use crate::{merges, play};
 
 const FAULTS: Duration = Duration::from_secs(6);
 /// The zone of each store, from store 1 on.
@@ -124,7 +123,7 @@ async fn check_failover(client: &Client, admin: &Admin) {
             cluster.pd.halt_scheduling(false).await;
         }
     };
-    admin.in_time("the leaders are not placed", placed).await;
+    cluster.in_time("the leaders are not placed", placed).await;
     cluster.crash(5);
     timer.sleep(UNTIL_ELECTED).await;
     for route in cluster.pd.routes() {
@@ -142,36 +141,25 @@ pub(crate) async fn run(client: &Client) {
     let (clock, work) = (cluster.runtime.clock.clone(), Workloads::open(client).await);
     cluster.pd.configure(json!({ "key-type": "raw" })).await;
     merges::set_checker(cluster, true).await;
-    let (end, ticking) = (clock.now() + FAULTS, clock.clone());
-    let mut tasks = work.spawn(client, 2, move || ticking.now() < end);
-    tasks.push(
-        cluster
-            .runtime
-            .spawner
-            .spawn(faults::inject(cluster.clone(), FAULTS)),
-    );
+
+    let (tasks, end) = work.spawn_under_faults(client, 2, FAULTS);
     while clock.now() < end {
         let range = [["", ""], ["68", "70"], ["63", "73"]][cluster.rng.below(3) as usize];
         set_rules(&admin, range, RULE_SETS[cluster.rng.below(5) as usize]).await;
         admin.pause(3_000).await;
     }
-    for ended in admin
-        .in_time("clients did not finish", join_all(tasks))
-        .await
-    {
-        ended.expect("a simulation task failed");
-    }
+    cluster.join_tasks(tasks).await;
+
     merges::set_checker(cluster, false).await;
     check_failover(client, &admin).await;
     set_rules(&admin, ["", ""], LAST_RULES).await;
     let checks = async {
-        work.registers.check(client).await;
-        work.check_transactions(client).await;
+        work.check(client).await;
         while !cluster.pd.routes().iter().all(meets_last_rules) {
             admin.pause(500).await;
         }
     };
-    admin
+    cluster
         .in_time("the regions do not meet their rules", checks)
         .await;
     play::settle(client, &clock).await;

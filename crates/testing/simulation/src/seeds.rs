@@ -6,18 +6,10 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-use crate::play::{Report, Scenario, play_scenario};
-
-/// Calls [`first_failure_in`] for [`Scenario::Faults`].
-pub fn first_failure(
-    seeds: RangeInclusive<u64>,
-    on_success: impl Fn(u64, Report) + Sync,
-) -> Option<u64> {
-    first_failure_in(Scenario::Faults, seeds, on_success)
-}
+use crate::play::{Report, Scenario, play};
 
 /// Runs seeds until one fails, and returns that seed. Calls `on_success` for each seed that passes.
-pub fn first_failure_in(
+pub fn first_failure(
     scenario: Scenario,
     seeds: RangeInclusive<u64>,
     on_success: impl Fn(u64, Report) + Sync,
@@ -28,7 +20,7 @@ pub fn first_failure_in(
             let Some(seed) = next.lock().next() else {
                 return;
             };
-            match catch_unwind(|| play_scenario(scenario, seed)) {
+            match catch_unwind(|| play(scenario, seed)) {
                 Ok(report) => on_success(seed, report),
                 Err(_) => {
                     failed.lock().get_or_insert(seed);

@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use kv::Engine as _;
-use tracker::TrackerHandle;
+use test_tools::requests;
 use txn_types::Key;
 
 use crate::client::Client;
@@ -37,12 +36,7 @@ pub(crate) async fn check(client: &Client) {
     let hang = spawner.spawn(hang);
     let (writer, key) = (client.clone(), at.clone());
     drop(spawner.spawn(async move {
-        let pair = (key.clone(), b"waits".to_vec());
-        let written = writer.send(&key, |store, ctx| {
-            let tracker = TrackerHandle::default();
-            store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-        });
-        written.await;
+        writer.send(&key, requests::raw_put(&key, "waits")).await;
     }));
     cluster.runtime.timer.sleep(WRITTEN).await;
     let split = store.storage.engine();

@@ -17,11 +17,6 @@ const PAUSE: Duration = Duration::from_secs(4);
 /// Time for transactions in flight to finish.
 const FINISH: Duration = Duration::from_millis(1_500);
 
-/// Returns true with probability `1 / one_of` while faults are being injected.
-fn should_inject(cluster: &Cluster, one_of: u64) -> bool {
-    cluster.injecting_faults.load(Ordering::Relaxed) && cluster.rng.chance(1, one_of)
-}
-
 /// May inject a fault right after a store sends a vote, `MsgTimeoutNow` or a ReadIndex heartbeat.
 pub(crate) fn after_message(cluster: &Arc<Cluster>, message: &RaftMessage) {
     let raft = message.get_message();
@@ -30,13 +25,13 @@ pub(crate) fn after_message(cluster: &Arc<Cluster>, message: &RaftMessage) {
     let runtime = cluster.runtime.clone();
     let spawner = &runtime.spawner;
     match raft.get_msg_type() {
-        MessageType::MsgRequestVoteResponse if !raft.reject && should_inject(cluster, 20) => {
+        MessageType::MsgRequestVoteResponse if !raft.reject && cluster.has_fault(20) => {
             drop(spawner.spawn(lose_voter(cluster.clone(), from, to)));
         }
-        MessageType::MsgTimeoutNow if should_inject(cluster, 3) => {
+        MessageType::MsgTimeoutNow if cluster.has_fault(3) => {
             drop(spawner.spawn(lose_former_leader(cluster.clone(), from)));
         }
-        MessageType::MsgHeartbeat if !raft.context.is_empty() && should_inject(cluster, 120) => {
+        MessageType::MsgHeartbeat if !raft.context.is_empty() && cluster.has_fault(120) => {
             drop(spawner.spawn(pause_during_read_index(cluster.clone(), from)));
         }
         _ => {}
@@ -108,7 +103,7 @@ pub(crate) async fn forgetful_voter(cluster: &Arc<Cluster>) {
 /// May fail the Raft log writes of a store that is about to receive a snapshot, so that it crashes
 /// between the steps of applying it.
 pub(crate) fn before_snapshot(cluster: &Cluster, store_id: u64) {
-    if should_inject(cluster, 8) {
+    if cluster.has_fault(8) {
         cluster.log_event(format!(
             "store {store_id} receives a snapshot and fails to write its Raft log"
         ));

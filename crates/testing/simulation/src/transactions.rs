@@ -6,20 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, Context, Mutation, PrewriteRequest,
-    PrewriteRequest_PessimisticAction as PessimisticAction,
-};
+use kvproto::kvrpcpb::{PrewriteRequest, PrewriteRequest_PessimisticAction as PessimisticAction};
 use mvcc::Error as MvccError;
-use storage::{BatchRollback, Commit, Error, GetCommand, Prewrite, PrewriteResult};
-use test_tools::Outcome;
-use tracker::TrackerHandle;
+use storage::{Error, PrewriteResult};
+use test_tools::{Outcome, requests};
 use txn_types::{Key, TimeStamp};
 
 use crate::client::{Client, Reply, is_region_error};
-use crate::cluster::StoreStorage;
 use crate::flashback;
 use crate::pessimistic::Held;
 
@@ -59,14 +52,19 @@ impl Transaction<'_> {
         self.held.map_or_else(first, Held::primary)
     }
 
+    /// Builds the prewrite of some keys. It is marked as a retry, because the client seldom knows
+    /// the outcome of its earlier requests.
     fn request(&self, keys: &[&Vec<u8>]) -> PrewriteRequest {
-        let mut request = PrewriteRequest::default();
-        request.set_start_version(self.start.into_inner());
+        let put = |key: &&Vec<u8>| requests::put(key, &self.writes[*key]);
+
+        let mut request = requests::prewrite(keys.iter().map(put), self.start.into_inner());
         request.set_primary_lock(self.primary().clone());
         request.set_lock_ttl(TTL_MS);
         request.set_txn_size(self.writes.len() as u64);
         request.set_use_async_commit(self.kind != Kind::TwoPhases);
         request.set_try_one_pc(self.kind == Kind::OnePhase);
+        request.mut_context().set_is_retry_request(true);
+
         if self.kind == Kind::Async && keys.contains(&self.primary()) {
             let secondaries = self.writes.keys().filter(|it| *it != self.primary());
             request.set_secondaries(secondaries.cloned().collect());
@@ -79,12 +77,6 @@ impl Transaction<'_> {
             });
             request.set_pessimistic_actions(actions.collect());
         }
-        for key in keys {
-            let mut mutation = Mutation::default();
-            mutation.set_key(key.to_vec());
-            mutation.set_value(self.writes[*key].clone());
-            request.mut_mutations().push(mutation);
-        }
         request
     }
 }
@@ -93,17 +85,15 @@ impl Client {
     /// Reads a key at a timestamp, resolving the locks that block the read.
     pub(crate) async fn get(&self, key: &[u8], ts: TimeStamp) -> Option<Vec<u8>> {
         let encoded = Key::from_raw(key);
+        let get = requests::get(key, ts.into_inner());
+
         loop {
-            let get = |store: &StoreStorage, ctx| {
-                let get = GetCommand::new(ctx, encoded.clone(), ts, TrackerHandle::default());
-                store.get(get).boxed()
-            };
-            let found = match self.send_read(encoded.as_encoded(), get).await {
+            let found = match self.send_read(encoded.as_encoded(), get.clone()).await {
                 Reply::Response(found @ (Ok(_) | Err(Error::Mvcc(_)))) => found,
-                _ => self.send_with_retry(encoded.as_encoded(), get).await,
+                _ => self.call(key, get.clone()).await,
             };
             match found {
-                Ok(found) => return found.map(|entry| entry.value),
+                Ok(found) => return found,
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => self.resolve(&lock).await,
                 Err(error) => panic!("read of {key:?} at {ts} failed: {error}"),
             }
@@ -113,6 +103,17 @@ impl Client {
     /// Commits `writes` in an optimistic transaction. Returns the outcome known to the client.
     pub(crate) async fn write(&self, start: TimeStamp, writes: &Writes) -> Outcome {
         self.write_held(start, writes, None).await
+    }
+
+    /// Commits the initial data of a workload, in as many attempts as that takes.
+    pub(crate) async fn write_until_committed(&self, writes: &Writes) {
+        loop {
+            let (start, _guard) = self.cluster.pd.begin().await;
+            if self.write(start, writes).await == Outcome::Committed {
+                return;
+            }
+            self.pause(10).await;
+        }
     }
 
     /// Commits `writes` in a transaction that may hold pessimistic locks.
@@ -181,11 +182,8 @@ impl Client {
             return outcome;
         }
         transaction.kind = Kind::TwoPhases;
-        let primary = Key::from_raw(transaction.primary());
-        let repeated = self.send_with_retry(primary.as_encoded(), |store, mut ctx| {
-            ctx.set_is_retry_request(true);
-            prewrite(store, ctx, transaction.request(&[transaction.primary()]))
-        });
+        let primary = transaction.primary();
+        let repeated = self.call(primary, transaction.request(&[primary]));
         if let Ok(done) = repeated.await
             && done.locks.is_empty()
         {
@@ -203,11 +201,10 @@ impl Client {
         let keys: Vec<_> = transaction.writes.keys().collect();
         let primary = Key::from_raw(transaction.primary());
         for attempt in 0..4 {
-            let reply = self.send(primary.as_encoded(), |store, mut ctx| {
-                ctx.set_is_retry_request(attempt > 0);
-                prewrite(store, ctx, transaction.request(&keys))
-            });
-            match reply.await {
+            let mut request = transaction.request(&keys);
+            request.mut_context().set_is_retry_request(attempt > 0);
+
+            match self.send(primary.as_encoded(), request).await {
                 Reply::Response(Ok(done)) if !done.locks.is_empty() => {
                     for lock in &done.locks {
                         self.resolve(lock).await;
@@ -259,15 +256,8 @@ impl Client {
         transaction: &Transaction<'_>,
         key: &Vec<u8>,
     ) -> Option<PrewriteResult> {
-        let encoded = Key::from_raw(key);
         loop {
-            let written = self.send_with_retry(encoded.as_encoded(), |store, mut ctx| {
-                // Any attempt may be a retry: the client does not know the outcome of earlier
-                // requests.
-                ctx.set_is_retry_request(true);
-                prewrite(store, ctx, transaction.request(&[key]))
-            });
-            match written.await {
+            match self.call(key, transaction.request(&[key])).await {
                 Ok(done) if done.locks.is_empty() => return Some(done),
                 Ok(blocked) => {
                     for lock in &blocked.locks {
@@ -305,19 +295,8 @@ impl Client {
         commit_ts: TimeStamp,
         key: &[u8],
     ) -> Result<TimeStamp, Error> {
-        let encoded = Key::from_raw(key);
-        self.send_with_retry(encoded.as_encoded(), |store, ctx| {
-            let mut request = CommitRequest::default();
-            request.set_context(ctx);
-            request.set_start_version(start.into_inner());
-            request.set_commit_version(commit_ts.into_inner());
-            request.mut_keys().push(key.to_vec());
-            let command = Commit::try_from(request).unwrap();
-            store
-                .sched_txn_command(command, TrackerHandle::default())
-                .boxed()
-        })
-        .await
+        let request = requests::commit([key], start.into_inner(), commit_ts.into_inner());
+        self.call(key, request).await
     }
 
     /// Rolls back all keys and returns the outcome of the primary. A flashback also removes the
@@ -325,18 +304,8 @@ impl Client {
     async fn roll_back(&self, transaction: &Transaction<'_>) -> Outcome {
         let (start, mut outcome) = (transaction.start, Outcome::Failed);
         for key in transaction.writes.keys() {
-            let encoded = Key::from_raw(key);
-            let done = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
-                let mut request = BatchRollbackRequest::default();
-                request.set_context(ctx);
-                request.set_start_version(start.into_inner());
-                request.mut_keys().push(key.clone());
-                let command = BatchRollback::try_from(request).unwrap();
-                store
-                    .sched_txn_command(command, TrackerHandle::default())
-                    .boxed()
-            });
-            match done.await {
+            let request = requests::rollback([key], start.into_inner());
+            match self.call(key, request).await {
                 Err(Error::Mvcc(error)) if flashback::has(key) => {
                     if matches!(error, MvccError::Committed { .. }) && key == transaction.primary()
                     {
@@ -348,16 +317,4 @@ impl Client {
         }
         outcome
     }
-}
-
-fn prewrite(
-    store: &StoreStorage,
-    ctx: Context,
-    mut request: PrewriteRequest,
-) -> BoxFuture<'static, Result<PrewriteResult, Error>> {
-    request.set_context(ctx);
-    let command = Prewrite::try_from(request).unwrap();
-    store
-        .sched_txn_command(command, TrackerHandle::default())
-        .boxed()
 }

@@ -13,8 +13,9 @@ use engine_traits::KvEngine as _;
 use raft_log_engine::RaftLog as _;
 use serde_json::json;
 
-use crate::admin::{Admin, TIMEOUT, describe};
+use crate::admin::{Admin, describe};
 use crate::client::Client;
+use crate::cluster::PHASE_TIMEOUT;
 use crate::ledger::Ledger;
 use crate::{faults, ground_truth, operations};
 
@@ -50,7 +51,7 @@ pub(crate) async fn run(client: Client) {
     let failed = lose_majority(&admin, &client, &ledger).await;
     pause_ms.store(CALM_PAUSE_MS, Ordering::Relaxed);
 
-    admin
+    cluster
         .in_time("the recovery does not finish", recover(&admin, &failed))
         .await;
     // Clients may have cached regions that only the lost stores knew.
@@ -66,7 +67,7 @@ pub(crate) async fn run(client: Client) {
         admin.join(None).await;
     }
     operations::check_end(&admin, &client).await;
-    admin
+    cluster
         .in_time(
             "keys cannot be read after the recovery",
             ledger.check(&client),
@@ -140,7 +141,7 @@ async fn recover(admin: &Admin, failed: &BTreeSet<u64>) {
         let last = admin.pd().await.recovery_stages().pop();
         match last {
             None => {
-                let timeout = TIMEOUT / 2;
+                let timeout = PHASE_TIMEOUT / 2;
                 let start = admin
                     .request(async |pd| pd.remove_failed_stores(failed.clone(), timeout).await);
                 let started = start.await;
@@ -209,7 +210,7 @@ async fn check_regions(admin: &Admin, client: &Client, ledger: &Ledger) {
             admin.pause(200).await;
         }
     };
-    admin
+    cluster
         .in_time(
             "the regions do not cover the key space exactly once",
             covered,
@@ -222,7 +223,7 @@ async fn check_regions(admin: &Admin, client: &Client, ledger: &Ledger) {
             }
         }
     };
-    admin
+    cluster
         .in_time("a region accepts no writes after the recovery", writes)
         .await;
 }

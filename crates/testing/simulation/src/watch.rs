@@ -19,12 +19,12 @@ use runtime::Instant;
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
-use crate::admin::Admin;
 use crate::application::Application;
 use crate::client::Client;
+use crate::cluster::StoreStorage;
 use crate::pd_cluster::TsGuard;
 use crate::workloads::Workloads;
-use crate::{bank, faults, merges, slow_consumer};
+use crate::{bank, merges, slow_consumer};
 
 const FAULTS: Duration = Duration::from_secs(8);
 
@@ -42,16 +42,12 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(crate) async fn run(client: &Client) {
     let cluster = &client.cluster;
-    let admin = Admin::new(cluster);
-    let clock = cluster.runtime.clock.clone();
     let spawner = &cluster.runtime.spawner;
 
     let work = Workloads::open(client).await;
     merges::set_checker(cluster, cluster.rng.chance(1, 2)).await;
 
-    let end = clock.now() + FAULTS;
-    let mut tasks = work.spawn(client, 1, move || clock.now() < end);
-    tasks.push(spawner.spawn(faults::inject(cluster.clone(), FAULTS)));
+    let (mut tasks, end) = work.spawn_under_faults(client, 1, FAULTS);
     tasks.push(spawner.spawn(write_and_delete(client.clone(), end)));
 
     // The second range cuts regions at both ends.
@@ -67,12 +63,7 @@ pub(crate) async fn run(client: &Client) {
         })
     });
 
-    for ended in admin
-        .in_time("clients did not finish", join_all(tasks))
-        .await
-    {
-        ended.expect("a simulation task failed");
-    }
+    cluster.join_tasks(tasks).await;
     merges::set_checker(cluster, false).await;
 
     // No client is left that would resolve the locks of dead ones.
@@ -81,21 +72,21 @@ pub(crate) async fn run(client: &Client) {
         let mut watcher = watcher.await.expect("a watcher failed");
         watcher.follow(Goal::ComparedAfter(now)).await;
     });
-    admin
+    cluster
         .in_time("a watch did not catch up", join_all(catch_up))
         .await;
 
-    admin
+    cluster
         .in_time("a consumer starved", slow_consumer::subscribe(cluster))
         .await;
 
-    admin
+    cluster
         .in_time(
             "a store keeps memory of a watch",
             until_memory_returns(client),
         )
         .await;
-    admin
+    cluster
         .in_time("the checks did not end", work.check_transactions(client))
         .await;
 }
@@ -131,7 +122,7 @@ async fn write_and_delete(client: Client, end: Instant) {
             let notify_only = false;
 
             client
-                .send(&route_key, |store, ctx| {
+                .send(&route_key, |store: &StoreStorage, ctx| {
                     let tracker = TrackerHandle::default();
                     store
                         .delete_range(ctx, start, end, notify_only, tracker)

@@ -1,8 +1,9 @@
 //! The client workloads that run together, and the checks of their histories.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use runtime::JoinHandle;
+use runtime::{Instant, JoinHandle};
 
 use crate::application::Application;
 use crate::bank::Bank;
@@ -10,7 +11,7 @@ use crate::client::Client;
 use crate::counters::Counters;
 use crate::lists::Lists;
 use crate::registers::Registers;
-use crate::{flashback, garbage};
+use crate::{faults, flashback, garbage};
 
 const BANK_CLIENTS: usize = 3;
 const WRITERS: usize = 3;
@@ -43,6 +44,29 @@ impl Workloads {
         self.bank.check(client).await;
         self.counters.check(client).await;
         self.lists.check(client).await;
+    }
+
+    /// Checks the histories of the registers and of the transactions.
+    pub(crate) async fn check(&self, client: &Client) {
+        self.registers.check(client).await;
+        self.check_transactions(client).await;
+    }
+
+    /// Starts the clients and random faults. Returns their tasks, and the time at which they end.
+    pub(crate) fn spawn_under_faults(
+        self: &Arc<Self>,
+        client: &Client,
+        slowdown: u64,
+        length: Duration,
+    ) -> (Vec<JoinHandle<()>>, Instant) {
+        let cluster = &client.cluster;
+        let clock = cluster.runtime.clock.clone();
+        let end = clock.now() + length;
+
+        let mut tasks = self.spawn(client, slowdown, move || clock.now() < end);
+        let faults = faults::inject(cluster.clone(), length);
+        tasks.push(cluster.runtime.spawner.spawn(faults));
+        (tasks, end)
     }
 
     /// Starts the clients, which work while `goes_on` holds. `slowdown` multiplies their pauses.

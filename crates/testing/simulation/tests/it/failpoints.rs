@@ -5,7 +5,7 @@
 use std::panic;
 use std::sync::{Arc, Mutex};
 
-use simulation::{Scenario, first_failure_in};
+use simulation::{Scenario, first_failure};
 use test_tools::tier;
 
 /// Maximum number of seeds to run per mutant.
@@ -332,7 +332,7 @@ fn simulation_detects_every_mutant() {
     let mut missed = Vec::new();
     for (scenario, point, what) in mutants {
         fail::cfg(point, "return").unwrap();
-        let found = first_failure_in(scenario, 1..=SEEDS, |_, _| {});
+        let found = first_failure(scenario, 1..=SEEDS, |_, _| {});
         fail::remove(point);
         let violation = violation.lock().unwrap().take().unwrap_or_default();
         match found {

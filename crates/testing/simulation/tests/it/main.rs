@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::thread;
 
-use simulation::{first_failure, play};
+use simulation::{Scenario, first_failure, play};
 use test_tools::tier;
 
 /// A fifth of the time is spent in the allocator.
@@ -81,7 +81,7 @@ fn clusters_survive_their_faults() {
     let default = tier::sample(20, 500);
     let seeds = std::env::var("SEEDS").map_or(default, |seeds| seeds.parse().unwrap());
     let reached = Mutex::new(BTreeSet::new());
-    let failed = first_failure(1..=seeds, |_, report| {
+    let failed = first_failure(Scenario::Faults, 1..=seeds, |_, report| {
         reached.lock().unwrap().extend(report.reached.into_keys());
     });
     if let Some(seed) = failed {
@@ -97,10 +97,12 @@ fn clusters_survive_their_faults() {
 fn same_seed_gives_the_same_run() {
     let reports = Mutex::new(BTreeMap::new());
     let collect = |seed, report| drop(reports.lock().unwrap().insert(seed, report));
-    assert_eq!(first_failure(1..=tier::sample(2, 12), collect), None);
+    let seeds = 1..=tier::sample(2, 12);
+    assert_eq!(first_failure(Scenario::Faults, seeds, collect), None);
     for (seed, first) in reports.into_inner().unwrap() {
         // Use another thread, to show that thread-local randomness does not affect the run.
-        let again = thread::scope(|scope| scope.spawn(|| play(seed)).join().unwrap());
+        let run = || play(Scenario::Faults, seed);
+        let again = thread::scope(|scope| scope.spawn(run).join().unwrap());
         assert!(again == first, "seed {seed} is not deterministic");
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
-use simulation::{Scenario, first_failure_in, play_scenario};
+use simulation::{Scenario, first_failure, play};
 
 /// Checks that the seeds pass and reach all `events`, and that the shortest run is deterministic.
 fn check(scenario: Scenario, seeds: RangeInclusive<u64>, events: &[&str]) {
     let reports = Mutex::new(BTreeMap::new());
     let collect = |seed, report| drop(reports.lock().unwrap().insert(seed, report));
-    if let Some(seed) = first_failure_in(scenario, seeds, collect) {
+    if let Some(seed) = first_failure(scenario, seeds, collect) {
         panic!("{}", scenario.command(seed));
     }
     let reports = reports.into_inner().unwrap();
@@ -19,7 +19,7 @@ fn check(scenario: Scenario, seeds: RangeInclusive<u64>, events: &[&str]) {
         assert!(is_reached, "{event}: never in {} seeds", reports.len());
     }
     let (seed, first) = reports.iter().min_by_key(|(_, it)| it.length).unwrap();
-    let again = play_scenario(scenario, *seed);
+    let again = play(scenario, *seed);
     assert!(again == *first, "seed {seed} is not deterministic");
 }
 
