@@ -3,7 +3,6 @@
 //! receipt.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,10 +11,9 @@ use rand::rngs::StdRng;
 use test_tools::Outcome;
 use test_tools::bank::{Bank, Transfer};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions, Value};
-use tokio::time::timeout;
 
-use crate::commit::LockCleaner;
-use crate::commit::commit;
+use crate::commit::{LockCleaner, commit};
+use crate::polling;
 
 const ACCOUNTS: usize = 12;
 const OPENING_BALANCE: i64 = 1_000;
@@ -118,7 +116,7 @@ impl Accounts {
             transaction.put(key, (balance + change).to_string()).await?;
         }
         if let Some(pause) = pause {
-            let _ = timeout(pause, pending::<()>()).await;
+            polling::pause(pause).await;
         }
         transaction.put(receipt.to_owned(), "paid").await
     }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use rand::rngs::StdRng;
-use serde_json::{Value, json};
+use serde_json::Value;
 use test_cluster::{Addresses, Process, binaries, free_address, pd_api};
 use tokio::time::{Instant, interval, timeout};
 
@@ -16,6 +16,7 @@ use crate::disk::Disk;
 use crate::identity::Identity;
 use crate::links::Links;
 use crate::page_cache::PageCache;
+use crate::polling::retry;
 
 pub(crate) const SERVERS: usize = 3;
 
@@ -85,13 +86,6 @@ impl Server {
         fs::remove_dir_all(self.data_directory())?;
         Ok(self.page_cache.forget()?)
     }
-
-    /// Returns the panic messages in the log. No fault may cause one.
-    pub(crate) fn panics(&self) -> Vec<String> {
-        let log = self.process.log();
-        let panics = log.lines().filter(|line| line.contains("panicked"));
-        panics.map(str::to_owned).collect()
-    }
 }
 
 impl Drop for Server {
@@ -151,10 +145,7 @@ impl Cluster {
     /// Starts the servers on empty disks under `home` and waits until all regions are replicated.
     pub(crate) async fn start(home: &Path) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::empty(home, "")?;
-        for _ in 0..SERVERS {
-            cluster.add_server(Rig::NetworkAndDisk).await?;
-        }
-        cluster.until_ready().await?;
+        cluster.grow_to(SERVERS, Rig::NetworkAndDisk).await?;
         Ok(cluster)
     }
 
@@ -186,17 +177,21 @@ impl Cluster {
         })
     }
 
+    /// Starts servers until there are `count`, and waits until the cluster is healthy.
+    pub(crate) async fn grow_to(&mut self, count: usize, rig: Rig) -> anyhow::Result<()> {
+        while self.servers.len() < count {
+            self.add_server(rig).await?;
+        }
+        self.until_ready().await
+    }
+
     /// Waits until the cluster is healthy with the servers that it has.
     pub(crate) async fn until_ready(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_MAX;
-        let mut ticks = interval(POLL_INTERVAL);
-        loop {
-            ticks.tick().await;
-            match self.problem(self.servers.len())? {
-                None => return Ok(()),
-                Some(problem) => ensure!(Instant::now() < deadline, "cluster not ready: {problem}"),
-            }
-        }
+        let check = async || match self.problem(self.servers.len())? {
+            None => Ok(()),
+            Some(problem) => bail!("cluster not ready: {problem}"),
+        };
+        retry(START_MAX, POLL_INTERVAL, check).await
     }
 
     /// Returns whether a server is registered with PD and has caught up.
@@ -218,6 +213,16 @@ impl Cluster {
         process
             .check_running()
             .with_context(|| format!("server {number}"))
+    }
+
+    /// Fails if a server has logged a panic. No fault may cause one.
+    pub(crate) fn check_no_panics(&self) -> anyhow::Result<()> {
+        for server in &self.servers {
+            let log = server.process.log();
+            let panics = Vec::from_iter(log.lines().filter(|line| line.contains("panicked")));
+            ensure!(panics.is_empty(), "{panics:#?}");
+        }
+        Ok(())
     }
 
     /// Fails if a stream has stayed on gRPC, so that the faults would miss the links.
@@ -351,6 +356,14 @@ impl Cluster {
         self.ctl_command(args)?.output().context("start tikv-ctl")
     }
 
+    /// Runs `tikv-ctl`, and returns what it has printed. Fails unless it succeeds.
+    pub(crate) fn ctl_checked(&self, args: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let output = self.ctl(args)?;
+
+        ensure!(output.status.success(), "tikv-ctl {args:?}: {output:?}");
+        Ok(output.stdout)
+    }
+
     pub(crate) fn ctl_command(&self, args: &[&str]) -> anyhow::Result<Command> {
         let mut command = self.admin.ctl(&self.pd_endpoints().join(","))?;
         command.arg("--json").args(args);
@@ -442,12 +455,11 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).with_context(|| format!("{args:?}: {stderr}"))
     }
 
-    /// Makes PD leave the leaders where they are.
-    pub(crate) async fn stop_balancing_leaders(&self) -> anyhow::Result<()> {
+    /// Changes scheduling options of PD.
+    pub(crate) async fn configure_pd(&self, settings: &Value) -> anyhow::Result<()> {
         let leader = self.pd_leader().await.context("PD has no leader")?;
-        let setting = json!({ "leader-schedule-limit": 0 });
 
-        pd_api::post(self.servers[leader].pd, "config", &setting).await?;
+        pd_api::post(self.servers[leader].pd, "config", settings).await?;
         Ok(())
     }
 
@@ -458,12 +470,7 @@ impl Cluster {
             let found = self.ctl(&["regions", "--key", key])?;
             let regions: Value = serde_json::from_slice(&found.stdout).unwrap_or_default();
             let id = regions[0]["id"].to_string();
-            let done = self.ctl(&["split-region", &id, key, "--wait", "60s"])?;
-            let stderr = String::from_utf8_lossy(&done.stderr);
-            ensure!(
-                done.status.success(),
-                "failed to split region {id} at {key}: {stderr}"
-            );
+            self.ctl_checked(&["split-region", &id, key, "--wait", "60s"])?;
         }
         Ok(())
     }
@@ -480,10 +487,7 @@ mod tests {
     async fn regions_elect_leaders_when_every_fsync_is_slow() {
         let home = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::empty(home.path(), "").unwrap();
-        for _ in 0..SERVERS {
-            cluster.add_server(Rig::Plain).await.unwrap();
-        }
-        cluster.until_ready().await.unwrap();
+        cluster.grow_to(SERVERS, Rig::Plain).await.unwrap();
         let leaders = |cluster: &Cluster| -> Vec<u64> {
             let regions = cluster.ctl_list(&["regions"]).unwrap_or_default();
             regions

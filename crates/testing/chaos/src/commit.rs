@@ -103,16 +103,17 @@ fn is_conflict(error: &Error) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use test_cluster::{PdServer, TikvServer, get};
+    use test_cluster::{PdServer, TikvServer, pd_api};
     use test_tools::tier::time_limit;
     use tikv_client::{CheckLevel, TransactionOptions};
     use tokio::runtime::Builder;
     use tokio::sync::Mutex;
     use tokio::task::yield_now;
-    use tokio::time::{Instant, interval, timeout};
+    use tokio::time::Instant;
 
     use super::*;
     use crate::POLL_INTERVAL;
+    use crate::polling::retry;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
     /// Held by each test, since the client's counters are global.
@@ -124,7 +125,11 @@ mod tests {
         let address = pd.address().to_string();
         let server = TikvServer::builder().pd_endpoints(&address).start();
         let server = server.await.unwrap();
-        timeout(time_limit(TIMEOUT), until_split(&pd))
+
+        // The initial split is at the start of the keyspaces, between `b` and `y`.
+        let is_split =
+            |regions: &serde_json::Value| regions["count"].as_u64().filter(|count| *count > 1);
+        pd_api::until(pd.address(), "regions", is_split)
             .await
             .unwrap();
         (pd, server)
@@ -142,19 +147,6 @@ mod tests {
         assert!(unless(|| sent() > before, work).await.is_none());
     }
 
-    /// Waits for the initial split at the start of the keyspaces, between `b` and `y`.
-    async fn until_split(pd: &PdServer) {
-        let mut ticks = interval(POLL_INTERVAL);
-        loop {
-            ticks.tick().await;
-            let response = get(pd.address(), "/pd/api/v1/regions").await.unwrap();
-            let regions: serde_json::Value = serde_json::from_str(&response.body).unwrap();
-            if regions["count"].as_u64() > Some(1) {
-                return;
-            }
-        }
-    }
-
     fn options() -> TransactionOptions {
         TransactionOptions::new_optimistic().drop_check(CheckLevel::None)
     }
@@ -167,16 +159,11 @@ mod tests {
             for key in keys {
                 found.push(snapshot.get((*key).to_owned()).await?.is_some());
             }
-            Ok::<_, Error>(found)
+            anyhow::Ok(found)
         };
-        let (began, mut ticks) = (Instant::now(), interval(POLL_INTERVAL));
-        loop {
-            ticks.tick().await;
-            match read().await {
-                Ok(found) => return found,
-                Err(error) => assert!(began.elapsed() < time_limit(TIMEOUT), "{error}"),
-            }
-        }
+        retry(time_limit(TIMEOUT), POLL_INTERVAL, read)
+            .await
+            .unwrap()
     }
 
     async fn writing(client: &TransactionClient, keys: &[&str]) -> Transaction {

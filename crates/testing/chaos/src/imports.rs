@@ -59,9 +59,8 @@ impl Imports {
     /// Fails unless the leaders have every pair of every import that has succeeded.
     pub(crate) fn verify(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let expected = Vec::from_iter(self.0.lock().iter().copied().flat_map(lines));
-        let output = cluster.ctl(&["export", "-", "--format", "jsonl", "--prefix", PREFIX])?;
-        ensure!(output.status.success(), "failed to export: {output:?}");
-        let found = String::from_utf8(output.stdout)?;
+        let export = ["export", "-", "--format", "jsonl", "--prefix", PREFIX];
+        let found = String::from_utf8(cluster.ctl_checked(&export)?)?;
         let found = BTreeSet::from_iter(found.lines());
         let lost = expected.iter().find(|it| !found.contains(it.as_str()));
         ensure!(lost.is_none(), "an imported pair is lost: {lost:?}");

@@ -2,7 +2,6 @@
 //!
 //! Its values are large enough to switch the WAL and to flush every few seconds.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +11,8 @@ use parking_lot::Mutex;
 use tikv_client::{Config, RawClient};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::polling::pause;
 
 const WRITERS: usize = 3;
 /// Key prefixes that lie in different regions.
@@ -70,7 +71,7 @@ impl Ledger {
     async fn write_forever(self: Arc<Ledger>, pd_endpoints: Vec<String>) {
         let mut client = None;
         loop {
-            let _ = timeout(self.pause, pending::<()>()).await;
+            pause(self.pause).await;
             let written = timeout(self.write_timeout, self.write(&mut client, &pd_endpoints)).await;
             if !matches!(written, Ok(Ok(()))) {
                 client = None;

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -31,6 +31,7 @@ mod lists;
 mod merges;
 mod operator;
 mod page_cache;
+mod polling;
 mod power_losses;
 mod registers;
 mod slow_disk;
@@ -73,6 +74,8 @@ pub struct Plan {
     /// Inject faults into one server at a time. Otherwise two may be faulty, which loses the
     /// quorum.
     pub keep_majority: bool,
+    /// Split and merge regions all the time. The run then fails if no region is merged.
+    pub has_merges: bool,
 }
 
 /// Statistics of a run that found no violation.
@@ -160,9 +163,7 @@ impl Run<'_> {
             for logged in self.faults.tick(&mut self.cluster).await? {
                 self.log(&logged);
             }
-            if let Some(violation) = work.violation() {
-                bail!("a client observed a violation: {violation}");
-            }
+            work.check_no_violation()?;
         }
         while !self.faults.heal(&mut self.cluster)? {
             ticks.tick().await;
@@ -176,10 +177,8 @@ impl Run<'_> {
         for (kind, count) in work.counts() {
             self.report.counts.entry(kind).or_default().add(count);
         }
-        let violation = work.end(tasks).await.context("run the consistency check")?;
-        if let Some(violation) = violation {
-            bail!("after round {number}: {violation}");
-        }
+        let checked = work.end(tasks).await;
+        checked.with_context(|| format!("after round {number}"))?;
         self.log(&format!(
             "round {number}: raw writes stalled for {:.1} s, healthy after {:.1} s, no violation",
             longest_stall.unwrap_or_default().as_secs_f64(),
@@ -196,15 +195,9 @@ impl Run<'_> {
         let mut ticks = interval(POLL_INTERVAL);
         loop {
             ticks.tick().await;
-            let now = work.counts();
-            let mut idle = before.iter().filter(|(kind, it)| now[kind].done == it.done);
-            let idle = idle.next().map(|(kind, _)| {
-                let failure = work.last_failure(*kind);
-                format!("no {}, {:?}, {failure}", kind.description(), now[kind])
-            });
-            let problem = match idle {
-                Some(idle) => Some(idle),
-                None => self.cluster.problem(SERVERS)?,
+            let problem = match work.check_progress(&before) {
+                Err(idle) => Some(idle.to_string()),
+                Ok(()) => self.cluster.problem(SERVERS)?,
             };
             let Some(problem) = problem else {
                 return Ok(healed.elapsed());
@@ -230,16 +223,7 @@ impl Run<'_> {
 /// Fails on any violation: inconsistent responses, a lost acknowledged write, an unexpected server
 /// exit, or a cluster that does not recover. The servers' data and logs are then kept.
 pub async fn run(plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
-    in_temporary_directory(log, async |home| run_in(home, plan, false, log).await).await
-}
-
-/// Like [`run`], while regions split and merge all the time.
-///
-/// # Errors
-///
-/// Fails like [`run`], or if no region was merged.
-pub async fn run_with_merges(plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
-    in_temporary_directory(log, async |home| run_in(home, plan, true, log).await).await
+    in_temporary_directory(log, async |home| run_in(home, plan, log).await).await
 }
 
 /// Calls `run` with a new directory, which is removed unless `run` fails.
@@ -257,12 +241,7 @@ async fn in_temporary_directory<T>(
     result
 }
 
-async fn run_in(
-    home: &TempDir,
-    plan: &Plan,
-    has_merges: bool,
-    log: &dyn Fn(&str),
-) -> anyhow::Result<Report> {
+async fn run_in(home: &TempDir, plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let cluster = Cluster::start(home.path()).await?;
     cluster.split_at(&SPLIT_KEYS)?;
@@ -280,8 +259,10 @@ async fn run_in(
         run.log("this user may not mount file systems: disk faults are skipped");
         test_tools::skip::skip(test_tools::skip::Missing::Mount);
     }
-    let splits = has_merges.then(|| merges::keep_splitting(&run.cluster, plan.seed));
-    if has_merges {
+    let splits = plan
+        .has_merges
+        .then(|| merges::keep_splitting(&run.cluster, plan.seed));
+    if plan.has_merges {
         merges::set_delay(&run.cluster, "2s").await?;
     }
     for number in 0.. {
@@ -293,7 +274,7 @@ async fn run_in(
         run.round(number).await?;
     }
     drop(splits);
-    if has_merges {
+    if plan.has_merges {
         merges::set_delay(&run.cluster, "24h").await?;
         let count = merges::count(&mut run.cluster);
         ensure!(count > 0, "no region was merged");
@@ -301,10 +282,7 @@ async fn run_in(
     }
     run.cluster.check_consistency().await?;
     run.log("the consistency check found all replicas equal");
-    for server in &run.cluster.servers {
-        let panics = server.panics();
-        ensure!(panics.is_empty(), "{panics:#?}");
-    }
+    run.cluster.check_no_panics()?;
     let mut report = run.report;
     report.all_have_happened = run.faults.all_have_happened(&run.cluster);
     report.aimed_at_leader = run.faults.aimed_at_leader;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chaos::{
     CombinedPlan, Load, OperatorPlan, Plan, PowerLossPlan, run, run_combined, run_operator,
-    run_power_losses, run_with_merges,
+    run_power_losses,
 };
 use clap::Parser;
 
@@ -78,6 +78,7 @@ fn main() -> anyhow::Result<ExitCode> {
         seed,
         length: Duration::from_secs(60 * minutes),
         keep_majority,
+        has_merges: merges,
     };
     let operator_plan = OperatorPlan {
         seed,
@@ -114,7 +115,6 @@ fn main() -> anyhow::Result<ExitCode> {
                 report.to_string()
             }
             None if operator => run_operator(&operator_plan, &log).await?.to_string(),
-            None if merges => run_with_merges(&plan, &log).await?.to_string(),
             None => run(&plan, &log).await?.to_string(),
         })
     };

@@ -4,10 +4,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use test_cluster::request;
+use serde_json::json;
+use test_cluster::pd_api;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -18,16 +18,8 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sets the time for which PD does not merge a region after its split.
 pub(crate) async fn set_delay(cluster: &Cluster, delay: &str) -> anyhow::Result<()> {
-    let leader = cluster.pd_leader().await.context("PD has no leader")?;
-    let setting = format!(r#"{{"split-merge-interval": "{delay}"}}"#);
-    let pd = cluster.servers[leader].pd;
-    let response = request(pd, "POST", "/pd/api/v1/config", &[], setting.as_bytes()).await?;
-    ensure!(
-        response.status == 200,
-        "PD rejected the setting: {}",
-        response.body
-    );
-    Ok(())
+    let settings = json!({ "split-merge-interval": delay });
+    cluster.configure_pd(&settings).await
 }
 
 /// Requests splits until the returned set is dropped. A request may fail because of a fault.
@@ -42,8 +34,8 @@ pub(crate) fn keep_splitting(cluster: &Cluster, seed: u64) -> JoinSet<()> {
             let pd = members[rng.random_range(0..members.len())];
             // One letter, encoded as a transactional key.
             let letter = rng.random_range(b'b'..=b'q');
-            let body = format!(r#"{{"split_keys": ["{letter:02x}00000000000000f8"]}}"#);
-            let split = request(pd, "POST", "/pd/api/v1/regions/split", &[], body.as_bytes());
+            let body = json!({ "split_keys": [format!("{letter:02x}00000000000000f8")] });
+            let split = pd_api::post(pd, "regions/split", &body);
             let _ = timeout(SPLIT_TIMEOUT, split).await;
         }
     });

@@ -11,21 +11,22 @@
 //!    store as the leader, and the checks of the [`Workload`] run.
 
 use std::fmt;
-use std::future::pending;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Rig, SERVERS};
 use crate::imports::Imports;
 use crate::ledger::Ledger;
+use crate::polling::{pause, retry};
 use crate::work::Workload;
 use crate::{POLL_INTERVAL, RECOVERY_TIMEOUT, SPLIT_KEYS, in_temporary_directory};
 
@@ -152,8 +153,7 @@ impl<'a> Trial<'a> {
         log: &'a dyn Fn(&str),
     ) -> anyhow::Result<Trial<'a>> {
         let mut cluster = Cluster::empty(home, CONFIG)?;
-        cluster.add_server(Rig::Plain).await?;
-        cluster.until_ready().await?;
+        cluster.grow_to(1, Rig::Plain).await?;
         cluster.split_at(&SPLIT_KEYS)?;
         Ok(Trial {
             cluster,
@@ -195,26 +195,19 @@ impl<'a> Trial<'a> {
                 self.request_split();
             }
             self.lose_power().await?;
-            if let Some(violation) = work.violation() {
-                bail!("a client observed a violation: {violation}");
-            }
+            work.check_no_violation()?;
         }
         self.until_healthy().await?;
         self.until_imported().await?;
         self.writers.shutdown().await;
-        if let Some(violation) = work.end(tasks).await.context("run the consistency check")? {
-            bail!(violation);
-        }
+        work.end(tasks).await?;
         self.report.operations_checked += work.counts().values().map(|it| it.done).sum::<u64>();
         self.verify_every_replica().await?;
         self.cluster.check_consistency().await
     }
 
     async fn grow_idle(&mut self) -> anyhow::Result<()> {
-        while self.cluster.servers.len() < SERVERS {
-            self.cluster.add_server(Rig::Plain).await?;
-        }
-        self.cluster.until_ready().await?;
+        self.cluster.grow_to(SERVERS, Rig::Plain).await?;
         let first = &mut self.cluster.servers[0];
         first.process().kill()?;
         let lost = first.page_cache.lose_everything(self.rng)?;
@@ -283,35 +276,28 @@ impl<'a> Trial<'a> {
     }
 
     async fn wait(&mut self, millis: Range<u64>) {
-        let time = Duration::from_millis(self.rng.random_range(millis));
-        let _ = timeout(time, pending::<()>()).await;
+        pause(Duration::from_millis(self.rng.random_range(millis))).await;
     }
 
     async fn until_written(&self) -> anyhow::Result<()> {
         let wanted = self.ledger.acknowledged() + PROGRESS_WRITES;
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        let mut ticks = interval(POLL_INTERVAL);
-        while self.ledger.acknowledged() < wanted {
-            if Instant::now() >= deadline {
-                let problem = self.cluster.problem(self.cluster.servers.len())?;
-                bail!("no write succeeded within {RECOVERY_TIMEOUT:?}: {problem:?}");
-            }
-            ticks.tick().await;
-        }
-        Ok(())
+
+        let check = async || {
+            ensure!(self.ledger.acknowledged() >= wanted, "no write succeeds");
+            Ok(())
+        };
+        let written = retry(RECOVERY_TIMEOUT, POLL_INTERVAL, check).await;
+        written.with_context(|| format!("{:?}", self.cluster.problem(self.cluster.servers.len())))
     }
 
     async fn until_imported(&mut self) -> anyhow::Result<()> {
-        let (before, deadline) = (self.imports.succeeded(), Instant::now() + RECOVERY_TIMEOUT);
-        let mut ticks = interval(POLL_INTERVAL);
-        while self.imports.succeeded() == before {
-            ensure!(
-                Instant::now() < deadline,
-                "no import succeeded within {RECOVERY_TIMEOUT:?}"
-            );
-            ticks.tick().await;
-        }
-        Ok(())
+        let before = self.imports.succeeded();
+
+        let check = async || {
+            ensure!(self.imports.succeeded() > before, "no import succeeds");
+            Ok(())
+        };
+        retry(RECOVERY_TIMEOUT, POLL_INTERVAL, check).await
     }
 
     /// Waits for new acknowledged writes. A server that has exited is the better explanation of a
@@ -329,7 +315,9 @@ impl<'a> Trial<'a> {
 
     /// Only a leader serves reads, so each store in turn gets the leaders of all regions.
     async fn verify_every_replica(&mut self) -> anyhow::Result<()> {
-        self.cluster.stop_balancing_leaders().await?;
+        let no_balancing = json!({ "leader-schedule-limit": 0 });
+        self.cluster.configure_pd(&no_balancing).await?;
+
         for store in self.cluster.ctl_list(&["store"])? {
             let store = store["id"].to_string();
             let deadline = Instant::now() + RECOVERY_TIMEOUT;

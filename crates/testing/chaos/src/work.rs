@@ -1,12 +1,11 @@
 //! The client workload that runs throughout a round, and its statistics.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -19,6 +18,7 @@ use tokio::time::{Instant, interval, timeout};
 use crate::accounts::Accounts;
 use crate::commit::LockCleaner;
 use crate::lists::Lists;
+use crate::polling::pause;
 use crate::registers::Registers;
 
 /// Timeout of one request.
@@ -133,17 +133,6 @@ struct Clients {
     transactional: TransactionClient,
 }
 
-impl Clients {
-    async fn connect(pd_endpoints: Vec<String>) -> tikv_client::Result<Clients> {
-        let config = Config::default().with_timeout(REQUEST_TIMEOUT);
-        Ok(Clients {
-            raw: RawClient::new_with_config(pd_endpoints.clone(), config.clone()).await?,
-            transactional: TransactionClient::new_with_config(pd_endpoints.clone(), config).await?,
-            pd_endpoints,
-        })
-    }
-}
-
 /// The workload of one round, which uses its own keys.
 pub(crate) struct Workload {
     pd_endpoints: Mutex<Vec<String>>,
@@ -198,7 +187,13 @@ impl Workload {
 
     async fn connect(&self) -> tikv_client::Result<Clients> {
         let pd_endpoints = self.pd_endpoints.lock().clone();
-        Clients::connect(pd_endpoints).await
+        let config = Config::default().with_timeout(REQUEST_TIMEOUT);
+
+        Ok(Clients {
+            raw: RawClient::new_with_config(pd_endpoints.clone(), config.clone()).await?,
+            transactional: TransactionClient::new_with_config(pd_endpoints.clone(), config).await?,
+            pd_endpoints,
+        })
     }
 
     /// Writes the initial data and starts the client tasks.
@@ -277,8 +272,8 @@ impl Workload {
     async fn endless(self: Arc<Workload>, kind: Kind, mut rng: StdRng) {
         let (mut clients, mut failures) = (None, 0);
         while !self.is_over.load(Ordering::Relaxed) {
-            let pause = Duration::from_millis(rng.random_range(PAUSE_MS));
-            let _ = timeout(pause * self.load.pause_factor(), pending::<()>()).await;
+            let idle_time = Duration::from_millis(rng.random_range(PAUSE_MS));
+            pause(idle_time * self.load.pause_factor()).await;
             if clients.is_none() {
                 clients = self.connect_or_count_failure(kind).await;
             }
@@ -347,17 +342,25 @@ impl Workload {
         Ok(Outcome::Committed)
     }
 
-    /// Returns the violation that a client has observed, if any.
-    pub(crate) fn violation(&self) -> Option<String> {
-        self.violation.lock().clone()
+    /// Fails if a client has observed a violation.
+    pub(crate) fn check_no_violation(&self) -> anyhow::Result<()> {
+        match &*self.violation.lock() {
+            Some(violation) => bail!("a client observed a violation: {violation}"),
+            None => Ok(()),
+        }
     }
 
-    /// Returns the error of the last failed operation of this kind.
-    pub(crate) fn last_failure(&self, kind: Kind) -> String {
-        let counts = self.counts.lock();
-        counts
-            .get(&kind)
-            .map_or_else(String::new, |it| it.failure.clone())
+    /// Fails unless every kind of operation has succeeded since [`Workload::counts`] returned
+    /// `before`.
+    pub(crate) fn check_progress(&self, before: &BTreeMap<Kind, Count>) -> anyhow::Result<()> {
+        for (kind, Counted { count, failure, .. }) in self.counts.lock().iter() {
+            let what = kind.description();
+            ensure!(
+                count.done > before[kind].done,
+                "no {what}, {count:?}, {failure}"
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<Kind, Count> {
@@ -366,19 +369,23 @@ impl Workload {
     }
 
     /// Lets the clients finish, then checks the final state against the responses they received.
-    pub(crate) async fn end(&self, tasks: JoinSet<()>) -> anyhow::Result<Option<String>> {
+    pub(crate) async fn end(&self, tasks: JoinSet<()>) -> anyhow::Result<()> {
         self.is_over.store(true, Ordering::Relaxed);
         tasks.join_all().await;
-        if let Some(violation) = self.violation() {
-            return Ok(Some(violation));
-        }
+        self.check_no_violation()?;
+
         // The client does not retry every region error, and regions may still split and merge.
+        let mut checked = self.check_final_state().await;
         for _ in 1..CHECK_ATTEMPTS {
-            if let Ok(violation) = self.check_final_state().await {
-                return Ok(violation);
+            if checked.is_err() {
+                checked = self.check_final_state().await;
             }
         }
-        self.check_final_state().await
+
+        match checked.context("run the consistency check")? {
+            Some(violation) => bail!(violation),
+            None => Ok(()),
+        }
     }
 
     /// Returns a violation, or fails if a request does.

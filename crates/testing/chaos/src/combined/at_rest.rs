@@ -18,11 +18,11 @@ use memchr::memmem;
 use runtime::Clock;
 use tokio::time::timeout;
 
-use super::client::pause;
 use super::layout::VALUE_MARKER;
 use super::world::World;
 use crate::cluster::{CONFIG_FILE, Server};
 use crate::page_cache::files_below;
+use crate::polling::pause;
 
 /// Short enough to meet the files of snapshots, imports and backups.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);

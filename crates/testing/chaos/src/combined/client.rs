@@ -15,12 +15,13 @@ use kvproto::tikvpb::TikvClient;
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::layout::{Api, Key, Layout, Span};
 use super::pd::{Pd, Route};
 use super::rpc::{Failure, Request};
 use crate::identity::Identity;
+use crate::polling::pause;
 
 /// The pause before a retry.
 pub(super) const BACKOFF: Duration = Duration::from_millis(100);
@@ -29,10 +30,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A failure is part of a diagnosis for this long.
 const RECENT: Duration = Duration::from_secs(10);
-
-pub(super) async fn pause(duration: Duration) {
-    sleep_until(Instant::now() + duration).await;
-}
 
 #[derive(Default)]
 struct Cache {

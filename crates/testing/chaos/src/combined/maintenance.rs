@@ -6,15 +6,14 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use rand::seq::IteratorRandom as _;
 use test_cluster::binaries;
-use tokio::time::Instant;
 
-use super::client::pause;
 use super::damage::{Damage, copy_directory, copy_of};
 use super::history::{Interval, NEVER, Time};
 use super::operations::Operation;
 use super::{CATCH_UP_TIMEOUT, Run};
 use crate::POLL_INTERVAL;
 use crate::cluster::Server;
+use crate::polling::{pause, retry};
 
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,9 +33,8 @@ impl Run<'_> {
             self.until_healthy().await?;
 
             let process = self.cluster.servers[number].process();
-            process.terminate()?;
-            let status = process.wait(STOP_TIMEOUT).await?;
-            ensure!(status.success(), "server {number} stopped with {status}");
+            let stopped = process.stop(STOP_TIMEOUT).await;
+            stopped.with_context(|| format!("server {number}"))?;
 
             let server = &mut self.cluster.servers[number];
             server.program = binaries::tikv_server()?;
@@ -61,17 +59,8 @@ impl Run<'_> {
 
     /// Repeats the command, because a store rejects it while a client's compaction runs.
     async fn rewrite_plain_files(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        loop {
-            let output = self.cluster.ctl(&["encryption", "rewrite"])?;
-            if output.status.success() {
-                break;
-            }
-
-            let printed = String::from_utf8_lossy(&output.stderr);
-            ensure!(Instant::now() < deadline, "the rewrite failed: {printed}");
-            pause(RETRY_INTERVAL).await;
-        }
+        let rewrite = async || self.cluster.ctl_checked(&["encryption", "rewrite"]);
+        retry(CATCH_UP_TIMEOUT, RETRY_INTERVAL, rewrite).await?;
 
         self.world.at_rest.seal();
         self.log("all plain files are rewritten");
@@ -201,11 +190,8 @@ impl Run<'_> {
         }
         self.cluster.servers[victim].wipe()?;
 
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while let Err(error) = self.declare_destroyed(victim) {
-            ensure!(Instant::now() < deadline, error);
-            pause(RETRY_INTERVAL).await;
-        }
+        let declare = async || self.declare_destroyed(victim);
+        retry(CATCH_UP_TIMEOUT, RETRY_INTERVAL, declare).await?;
         self.cluster.join_again(victim)?;
         self.faults.release();
 
@@ -218,13 +204,11 @@ impl Run<'_> {
     /// Repeats the recovery until PD lists no lost store. An attempt fails if a PD leader that has
     /// lost its quorum has not stepped down yet.
     async fn remove_lost_stores(&self, lost: [usize; 2]) -> anyhow::Result<()> {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while let Err(error) = self.try_to_remove(lost) {
-            ensure!(Instant::now() < deadline, "the recovery failed: {error:#}");
-            self.log(&format!("the recovery is repeated: {error:#}"));
-            pause(RETRY_INTERVAL).await;
-        }
-        Ok(())
+        let log_failure =
+            |error: &anyhow::Error| self.log(&format!("the recovery has failed: {error:#}"));
+
+        let remove = async || self.try_to_remove(lost).inspect_err(log_failure);
+        retry(CATCH_UP_TIMEOUT, RETRY_INTERVAL, remove).await
     }
 
     fn try_to_remove(&self, lost: [usize; 2]) -> anyhow::Result<()> {
@@ -249,13 +233,7 @@ impl Run<'_> {
             return Ok(());
         }
 
-        let output = self
-            .cluster
-            .ctl(&["decommission", "--destroyed", &address])?;
-        ensure!(
-            output.status.success(),
-            "failed to remove {address}: {output:?}"
-        );
-        Ok(())
+        let command = ["decommission", "--destroyed", &address];
+        self.cluster.ctl_checked(&command).map(drop)
     }
 }

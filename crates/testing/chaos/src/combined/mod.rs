@@ -51,9 +51,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::{Cluster, Rig};
 use crate::faults::FaultInjector;
+use crate::polling::pause;
 use crate::{POLL_INTERVAL, in_temporary_directory};
 use at_rest::AtRest;
-use client::pause;
 use damage::DamageInjector;
 use layout::Layout;
 use operations::{Operation, compaction, regions};
@@ -281,10 +281,7 @@ impl<'a> Run<'a> {
             true => Rig::NetworkAndDisk,
             false => Rig::Disk,
         };
-        for _ in 0..profile.servers {
-            cluster.add_server(rig).await?;
-        }
-        cluster.until_ready().await?;
+        cluster.grow_to(profile.servers, rig).await?;
         if cluster.servers.iter().any(|server| server.disk.is_none()) {
             log("this user may not mount file systems: disk faults are skipped");
             test_tools::skip::skip(test_tools::skip::Missing::Mount);
@@ -543,10 +540,7 @@ impl<'a> Run<'a> {
         }
         self.until_all_replicas_are_read(Instant::now()).await?;
 
-        for server in &self.cluster.servers {
-            let panics = server.panics();
-            ensure!(panics.is_empty(), "{panics:#?}");
-        }
+        self.cluster.check_no_panics()?;
         self.check_world()
     }
 

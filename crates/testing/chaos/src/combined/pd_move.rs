@@ -25,12 +25,12 @@ use serde_json::{Value, json};
 use test_cluster::{Process, binaries, free_address};
 use tokio::time::Instant;
 
-use super::client::pause;
 use super::operations::Operation;
 use super::pd::{BARRIER_ID, SAFE_POINTS_PATH};
 use super::profile::GcWorker;
 use super::{CATCH_UP_TIMEOUT, Run};
 use crate::POLL_INTERVAL;
+use crate::polling::pause;
 
 const METADATA_PATH: &str = "/pd/api/v1/admin/metadata";
 const MEMBER_NAME: &str = "importer";

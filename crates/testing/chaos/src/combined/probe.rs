@@ -11,13 +11,14 @@ use kvproto::metapb::Peer;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
-use super::client::pause;
 use super::history::Time;
 use super::layout::Span;
+use super::operations::locks;
 use super::operations::reads::{self, ReadMode, Scanned};
 use super::pd::Route;
 use super::rpc::Failure;
 use super::world::{Snapshot, World};
+use crate::polling::pause;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long `status` may say `healthy` while a replica serves no read.
@@ -72,7 +73,8 @@ async fn read_replica(
     let (is_fault, cause) = match scanned {
         Ok(Scanned::Recorded) => return None,
         Ok(Scanned::Locked(lock)) => {
-            let _ = tokio::time::timeout(PROBE_INTERVAL, reads::resolve_lock(world, &lock)).await;
+            let _ =
+                tokio::time::timeout(PROBE_INTERVAL, locks::resolve(&world.client, &lock)).await;
             (false, format!("{lock:?}"))
         }
         Err(failure) => (!is_flashback(&failure), failure.to_string()),

@@ -8,6 +8,8 @@ use kvproto::errorpb;
 use kvproto::kvrpcpb::{self, Context};
 use kvproto::tikvpb::TikvClient;
 
+use super::history::Outcome;
+
 /// It exceeds every fault that stalls a running server. So a write that the client has given up on
 /// is in a Raft log already or never will be, and an acknowledged retry is ordered after it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,21 +36,22 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Returns whether the request may have been applied, or may still be.
-    pub(super) fn is_undetermined(&self) -> bool {
+    /// Returns whether the request was rejected, or may have been applied or may still be.
+    pub(super) fn outcome(&self) -> Outcome {
+        let is_rejection = |error: &errorpb::Error| {
+            error.has_not_leader()
+                || error.has_epoch_not_match()
+                || error.has_key_not_in_region()
+                || error.has_server_is_busy()
+                || error.has_disk_full()
+                || error.has_proposal_in_merging_mode()
+                || error.has_FlashbackInProgress()
+        };
+
         match self {
-            Failure::NoRoute(_) => false,
-            Failure::Other(_) => true,
-            Failure::Region(error) => {
-                let is_rejection = error.has_not_leader()
-                    || error.has_epoch_not_match()
-                    || error.has_key_not_in_region()
-                    || error.has_server_is_busy()
-                    || error.has_disk_full()
-                    || error.has_proposal_in_merging_mode()
-                    || error.has_FlashbackInProgress();
-                !is_rejection
-            }
+            Failure::NoRoute(_) => Outcome::Rejected,
+            Failure::Region(error) if is_rejection(error) => Outcome::Rejected,
+            Failure::Region(_) | Failure::Other(_) => Outcome::Undetermined,
         }
     }
 
@@ -159,4 +162,25 @@ requests! {
     "SplitRegion", SplitRegionRequest, SplitRegionResponse, split_region_async_opt, write_option;
     "UnsafeDestroyRange", UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
         unsafe_destroy_range_async_opt, write_option;
+}
+
+/// A request for a range of keys.
+pub(super) trait RangeRequest {
+    /// Returns the request for `[start, end)`, without any other field.
+    fn over(bounds: (Vec<u8>, Vec<u8>)) -> Self;
+}
+
+macro_rules! range_requests {
+    ($($request:ident),*) => {$(
+        impl RangeRequest for kvrpcpb::$request {
+            fn over((start_key, end_key): (Vec<u8>, Vec<u8>)) -> Self {
+                Self { start_key, end_key, ..Self::default() }
+            }
+        }
+    )*};
+}
+
+range_requests! {
+    ScanRequest, RawScanRequest, ScanLockRequest, DeleteRangeRequest, RawDeleteRangeRequest,
+    UnsafeDestroyRangeRequest, PrepareFlashbackToVersionRequest, FlashbackToVersionRequest
 }

@@ -12,15 +12,16 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::at_rest::AtRest;
-use super::client::{BACKOFF, Client, pause};
-use super::history::{History, Interval, NEVER, Time};
-use super::layout::{Key, Layout, Span, Table, Value};
+use super::client::{BACKOFF, Client};
+use super::history::{Content, History, Interval, NEVER, Order, Outcome, Time, Write, WritePath};
+use super::layout::{Key, KeyMode, Layout, Span, Table, Value};
 use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
 use super::pd::Route;
 use super::profile::Profile;
 use super::tenants::Tenants;
 use crate::cluster::Cluster;
+use crate::polling::pause;
 
 /// Transactional values up to 255 bytes are stored in the write record, and longer ones apart.
 const SMALL_VALUE_BYTES_MAX: usize = 600;
@@ -184,6 +185,23 @@ impl World {
         last_span.insert(span).clone()
     }
 
+    /// Returns the keys of a transaction, which may lie in several tables.
+    pub(super) fn random_keys(&self, count_max: usize, rng: &mut StdRng) -> BTreeSet<Key> {
+        let layout = &self.client.layout;
+        let count = rng.random_range(1..=count_max);
+
+        let random_key = |_| layout.random_table(KeyMode::Txn, rng).random_key(rng);
+        (0..count).map(random_key).collect()
+    }
+
+    /// Returns what a transaction writes to a key.
+    pub(super) fn random_content(&self, key: Key, rng: &mut StdRng) -> Content {
+        if rng.random_ratio(1, 4) {
+            return Content::Delete;
+        }
+        Content::Put(self.random_value(key, rng))
+    }
+
     /// Returns a value for a transaction or a raw write.
     pub(super) fn random_value(&self, key: Key, rng: &mut StdRng) -> Value {
         if !key.takes_large_values() {
@@ -240,6 +258,37 @@ impl World {
 
     pub(super) fn note_activity_everywhere(&self, operation: Operation, began: Time) {
         self.note_activity(operation, &self.client.layout.tables(), began);
+    }
+
+    /// Returns the history's entry for a transaction that has just ended. `ts_min` is at most its
+    /// start timestamp, and `result` is its commit timestamp or else its outcome.
+    pub(super) async fn transaction_write(
+        &self,
+        operation: Operation,
+        began: Time,
+        ts_min: u64,
+        result: Result<u64, Outcome>,
+        contents: Vec<(Key, Content)>,
+    ) -> Write {
+        let (outcome, commit_ts, ended) = match result {
+            Ok(commit_ts) => (Outcome::Applied, commit_ts..=commit_ts, self.now()),
+            // A request may still be on its way.
+            Err(Outcome::Undetermined) => (Outcome::Undetermined, ts_min..=u64::MAX, NEVER),
+            // The range matters if a wipe has hidden a commit from the client.
+            Err(outcome) => {
+                let now = self.client.timestamp().await;
+                (outcome, ts_min..=now, self.now())
+            }
+        };
+
+        Write {
+            operation,
+            path: WritePath::Transaction,
+            interval: Interval { began, ended },
+            order: Order::CommitTs(commit_ts),
+            outcome,
+            contents,
+        }
     }
 
     pub(super) async fn snapshot(&self) -> Snapshot<'_> {

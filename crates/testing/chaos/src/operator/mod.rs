@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -179,14 +179,9 @@ impl Operator<'_> {
     async fn wait_for_progress(&mut self, work: &Workload) -> anyhow::Result<()> {
         let before = work.counts();
         self.wait_for_writes().await?;
-        self.wait_for("client progress", async |_| {
-            for (kind, count) in work.counts() {
-                let (what, failure) = (kind.description(), work.last_failure(kind));
-                ensure!(count.done > before[&kind].done, "no {what}: {failure}");
-            }
-            Ok(())
-        })
-        .await
+
+        let check = async |_: &Deployment| work.check_progress(&before);
+        self.wait_for("client progress", check).await
     }
 
     /// Restarts the ledger's writers if the PD endpoints have changed.
@@ -231,9 +226,7 @@ impl Operator<'_> {
         self.update_writers();
         self.wait_for_progress(work).await?;
         self.wait_until_healthy().await?;
-        if let Some(violation) = work.violation() {
-            bail!("a client observed a violation: {violation}");
-        }
+        work.check_no_violation()?;
         let durations = self.report.durations.entry(step).or_default();
         durations.push(began.elapsed());
         Ok(())
@@ -258,9 +251,8 @@ impl Operator<'_> {
             performed.with_context(|| format!("step {step:?}"))?;
         }
         self.wait_until_converged().await?;
-        if let Some(violation) = work.end(tasks).await.context("check the histories")? {
-            bail!("after round {number}: {violation}");
-        }
+        let checked = work.end(tasks).await;
+        checked.with_context(|| format!("after round {number}"))?;
         self.report.operations_checked += work.counts().values().map(|it| it.done).sum::<u64>();
         self.report.writes_verified = self.ledger.acknowledged();
         let verified = self.ledger.verify(&self.deployment.pd_endpoints()).await;

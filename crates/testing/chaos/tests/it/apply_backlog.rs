@@ -2,8 +2,8 @@
 
 use chaos::SlowDisk;
 use futures::future::join_all;
-use serde_json::{Value, json};
-use test_cluster::{PdServer, TikvServer, anonymous_bytes, get, request, until};
+use serde_json::json;
+use test_cluster::{PdServer, TikvServer, anonymous_bytes, pd_api, until};
 use tikv_client::RawClient;
 
 const MIB: usize = 1 << 20;
@@ -26,31 +26,6 @@ const GROWTH_BYTES_MAX: u64 = 224 << 20;
 
 const WRITERS: usize = 4;
 
-async fn post(pd: &PdServer, path: &str, body: Value) {
-    let body = body.to_string();
-    let response = request(pd.address(), "POST", path, &[], body.as_bytes()).await;
-    assert_eq!(response.unwrap().status, 200, "{path}");
-}
-
-async fn until_all_regions_have_three_current_voters(pd: &PdServer) {
-    let is_complete = |region: &Value| {
-        let peers = region["peers"].as_array().into_iter().flatten();
-        let voters = peers.filter(|peer| peer["role_name"] == "Voter");
-        voters.count() == 3 && region["pending_peers"].is_null()
-    };
-
-    until("every region has three current voters", async || {
-        let response = get(pd.address(), "/pd/api/v1/regions").await.unwrap();
-        let listing: Value = serde_json::from_str(&response.body).unwrap();
-        listing["regions"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(is_complete)
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn memory_of_a_stalled_follower_does_not_follow_the_bytes_written() {
     let disk = SlowDisk::new().unwrap();
@@ -61,22 +36,22 @@ async fn memory_of_a_stalled_follower_does_not_follow_the_bytes_written() {
     };
 
     let leader = builder().start().await.unwrap();
-    post(
-        &pd,
-        "/pd/api/v1/config",
-        json!({ "leader-schedule-limit": 0 }),
-    )
-    .await;
+    let no_balancing = json!({ "leader-schedule-limit": 0 });
+    pd_api::post(pd.address(), "config", &no_balancing)
+        .await
+        .unwrap();
     let _other = builder().start().await.unwrap();
     let follower = builder().config(KEEP_WAL).environment(disk.environment());
     let follower = follower.start().await.unwrap();
-    until_all_regions_have_three_current_voters(&pd).await;
+    pd_api::until_replicated(pd.address(), 3).await.unwrap();
 
     // The keys of a region start with its number.
     let split_keys = Vec::from_iter((1..REGIONS).map(|region| format!("{region:02x}")));
     let split = json!({ "split_keys": split_keys });
-    post(&pd, "/pd/api/v1/regions/split", split).await;
-    until_all_regions_have_three_current_voters(&pd).await;
+    pd_api::post(pd.address(), "regions/split", &split)
+        .await
+        .unwrap();
+    pd_api::until_replicated(pd.address(), 3).await.unwrap();
 
     let bytes_before = anonymous_bytes(follower.pid()).unwrap();
     disk.stall_wal().unwrap();

@@ -82,19 +82,15 @@ async fn drills_of_a_runbook_agree_with_the_model() {
     assert!(report.exact_checks() > 1_000);
 }
 
-#[test]
-fn nothing_is_lost_and_the_cluster_recovers() {
-    let seed = seed();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_lost_and_the_cluster_recovers() {
     let plan = Plan {
-        seed,
+        seed: seed(),
         length: LENGTH,
         keep_majority: false,
+        has_merges: false,
     };
-    let report = runtime.block_on(run(&plan, &|line| println!("{line}")));
+    let report = run(&plan, &|line| println!("{line}")).await;
     let report = report.unwrap();
     println!("{report}");
     assert!(report.all_have_happened, "{:?}", report.troubles);

@@ -10,10 +10,11 @@ use rand::rngs::StdRng;
 
 use super::Operation;
 use super::reads::parse_value;
-use crate::combined::client::{BACKOFF, pause};
-use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Read, Write, WritePath};
+use crate::combined::client::BACKOFF;
+use crate::combined::history::{Content, Outcome, Read};
 use crate::combined::layout::{Api, Key, KeyMode, Span};
 use crate::combined::world::World;
+use crate::polling::pause;
 
 const KEYS_MAX: usize = 4;
 
@@ -71,16 +72,9 @@ fn random_options(rng: &mut StdRng) -> TransactionOptions {
 }
 
 async fn transact(world: &World, client: &Client, rng: &mut StdRng) {
-    let layout = &world.client.layout;
-    let count = rng.random_range(1..=KEYS_MAX);
-    let random_key = |_| layout.random_table(KeyMode::Txn, rng).random_key(rng);
-    let keys: BTreeSet<Key> = (0..count).map(random_key).collect();
-
-    let random_content = |key: &Key| match rng.random_ratio(1, 4) {
-        true => (*key, Content::Delete),
-        false => (*key, Content::Put(world.random_value(*key, rng))),
-    };
-    let contents: Vec<(Key, Content)> = keys.iter().map(random_content).collect();
+    let keys = world.random_keys(KEYS_MAX, rng);
+    let with_content = |key: &Key| (*key, world.random_content(*key, rng));
+    let contents = Vec::from_iter(keys.iter().map(with_content));
 
     let gc_hold = world.snapshot().await;
     let began = gc_hold.requested;
@@ -88,29 +82,21 @@ async fn transact(world: &World, client: &Client, rng: &mut StdRng) {
     let result = commit(world, client, random_options(rng), &contents).await;
     until_unlocked(world, client, &keys).await;
 
-    let (outcome, commit_ts, ended) = match result {
-        Ok(commit_ts) => (Outcome::Applied, commit_ts..=commit_ts, world.now()),
-        // A request may still be on its way.
-        Err(Error::Undetermined(_)) => (Outcome::Undetermined, gc_hold.ts..=u64::MAX, NEVER),
-        // The range matters if a wipe has hidden a commit from the client.
+    let result = match result {
+        Ok(commit_ts) => {
+            world.note_write(Operation::Application, keys.into_iter(), began);
+            Ok(commit_ts)
+        }
+        Err(Error::Undetermined(_)) => Err(Outcome::Undetermined),
         Err(error) => {
             note_failure(world, &error);
-            let now = world.client.timestamp().await;
-            (Outcome::Rejected, gc_hold.ts..=now, world.now())
+            Err(Outcome::Rejected)
         }
     };
-
-    if outcome == Outcome::Applied {
-        world.note_write(Operation::Application, keys.iter().copied(), began);
-    }
-    world.history.lock().writes.push(Write {
-        operation: Operation::Application,
-        path: WritePath::Transaction,
-        interval: Interval { began, ended },
-        order: Order::CommitTs(commit_ts),
-        outcome,
-        contents,
-    });
+    let write = world
+        .transaction_write(Operation::Application, began, gc_hold.ts, result, contents)
+        .await;
+    world.history.lock().writes.push(write);
 }
 
 /// Returns the commit timestamp.

@@ -5,18 +5,17 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvproto::kvrpcpb::{
-    CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, ScanLockRequest, ScanRequest,
-};
+use kvproto::kvrpcpb::{DeleteRangeRequest, PrewriteRequest, ScanLockRequest};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use test_tools::requests;
 
 use super::tool::try_ctl;
 use super::{Operation, locks, random_pause};
 use crate::combined::layout::{KeyMode, memcomparable};
 use crate::combined::pd::LOGICAL_BITS;
-use crate::combined::rpc::Request;
+use crate::combined::rpc::{RangeRequest as _, Request};
 use crate::combined::world::World;
 
 /// Some are within a store's tolerance, and the others are rejected.
@@ -103,14 +102,9 @@ impl Tenant<'_> {
     }
 
     fn prewrite(&self, number: usize, start_ts: u64, ttl_ms: u64) -> PrewriteRequest {
-        let mut mutation = Mutation::default();
-        mutation.set_key(self.key(number));
-        mutation.set_value(b"careless".to_vec());
+        let put = requests::put(self.key(number), "careless");
 
-        let mut request = PrewriteRequest::default();
-        request.mut_mutations().push(mutation);
-        request.set_primary_lock(self.key(number));
-        request.set_start_version(start_ts);
+        let mut request = requests::prewrite([put], start_ts);
         request.set_lock_ttl(ttl_ms);
         request
     }
@@ -120,11 +114,8 @@ impl Tenant<'_> {
             let ts = self.world.client.timestamp().await + (error_ms << LOGICAL_BITS);
 
             if rng.random() {
-                let mut scan = ScanRequest::default();
-                scan.set_start_key(self.key(0));
+                let mut scan = requests::scan(self.key(0), 1, ts);
                 scan.set_end_key(self.key(KEYS));
-                scan.set_limit(1);
-                scan.set_version(ts);
                 self.send_once(scan).await;
             } else {
                 let mut commit = self.prewrite(rng.random_range(0..KEYS), ts, SHORT_TTL_MS);
@@ -144,10 +135,7 @@ impl Tenant<'_> {
             let prewrite = self.prewrite(number, start_ts, SHORT_TTL_MS);
             locks::call(client, &self.key(number), prewrite).await;
 
-            let mut commit = CommitRequest::default();
-            commit.mut_keys().push(self.key(number));
-            commit.set_start_version(start_ts);
-            commit.set_commit_version(start_ts + 1);
+            let commit = requests::commit([self.key(number)], start_ts, start_ts + 1);
             self.send_once(commit).await;
         }
     }
@@ -161,10 +149,7 @@ impl Tenant<'_> {
     }
 
     async fn delete_range(&self, number: usize) {
-        let mut request = DeleteRangeRequest::default();
-        request.set_start_key(self.key(number));
-        request.set_end_key(self.key(number + 1));
-
+        let request = DeleteRangeRequest::over((self.key(number), self.key(number + 1)));
         self.send_once(request).await;
     }
 
@@ -172,9 +157,7 @@ impl Tenant<'_> {
     async fn remove_locks(&self) {
         let admin = &self.world.client;
 
-        let mut request = ScanLockRequest::default();
-        request.set_start_key(self.key(0));
-        request.set_end_key(self.key(KEYS));
+        let mut request = ScanLockRequest::over((self.key(0), self.key(KEYS)));
         request.set_max_version(u64::MAX);
 
         loop {

@@ -12,12 +12,13 @@ use rand::seq::IteratorRandom as _;
 use tokio::time::timeout;
 
 use super::{Operation, locks};
-use crate::combined::client::{Client, pause};
+use crate::combined::client::Client;
 use crate::combined::layout::{KeyMode, Span};
 use crate::combined::pd::Route;
 use crate::combined::profile::{GC_POLL_INTERVAL, GcWorker};
-use crate::combined::rpc::{Failure, write_option};
+use crate::combined::rpc::{Failure, RangeRequest as _, write_option};
 use crate::combined::world::World;
+use crate::polling::pause;
 
 /// How long one GC operation may take.
 const GC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,10 +75,7 @@ pub(in crate::combined) async fn advance_safe_point(world: &World, worker: GcWor
 /// Returns when no table has a lock at or below `ts`.
 async fn resolve_locks(client: &Client, ts: u64) {
     let resolve_region = async |route: &Route, rows: &Span| {
-        let (start, end) = client.layout.bounds(rows);
-        let mut request = ScanLockRequest::default();
-        request.set_start_key(start);
-        request.set_end_key(end);
+        let mut request = ScanLockRequest::over(client.layout.bounds(rows));
         request.set_max_version(ts);
         let response = client.send_to_leader(route, request).await?;
 

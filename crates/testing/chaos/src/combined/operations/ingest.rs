@@ -23,7 +23,7 @@ use crate::combined::rpc::{Failure, write_option};
 use crate::combined::world::World;
 
 /// An ingest needs every replica, and holds GC back. So it gives up while a store is down.
-pub(super) const ATTEMPTS_MAX: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
 /// The time in which other clients write the versions that an old timestamp goes below.
 const OVERWRITE_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -106,11 +106,8 @@ pub(super) async fn run(
     rng: &mut StdRng,
 ) {
     let client = &world.client;
-    let mut rest = Some(import.span.clone());
-    let mut failures = 0;
 
-    while let Some(span) = rest.clone().filter(|_| failures < ATTEMPTS_MAX) {
-        let (route, rows) = client.first_region(&span).await;
+    let attempt = async |route: &Route, rows: &Span| {
         let mut meta = SSTMeta::default();
         meta.set_uuid(rng.random::<[u8; 16]>().to_vec());
         meta.set_region_id(route.region.get_id());
@@ -122,14 +119,32 @@ pub(super) async fn run(
             .set_end(client.layout.region_key(rows.last()));
 
         let stage_on =
-            async |store_id: u64| stage(client.channel(store_id)?, meta.clone(), &rows).await;
-        let stores = stores_to_stage_on(world, &route, rng);
+            async |store_id: u64| stage(client.channel(store_id)?, meta.clone(), rows).await;
+        let stores = stores_to_stage_on(world, route, rng);
         let staged = join_all(stores.into_iter().map(&stage_on)).await;
 
-        let outcome = match staged.into_iter().collect::<Result<Vec<_>, _>>() {
-            Ok(mut copies) => ingest(client, &route, copies.pop().unwrap_or_default()).await,
+        match staged.into_iter().collect::<Result<Vec<_>, _>>() {
+            Ok(mut copies) => ingest(client, route, copies.pop().unwrap_or_default()).await,
             Err(_) => Outcome::Rejected,
-        };
+        }
+    };
+    for_each_region(world, import, began, attempt).await;
+}
+
+/// Runs `attempt` on each region of an import and records the outcomes, until too many have failed.
+pub(super) async fn for_each_region(
+    world: &World,
+    import: &Import,
+    began: Duration,
+    mut attempt: impl AsyncFnMut(&Route, &Span) -> Outcome,
+) {
+    let client = &world.client;
+    let mut rest = Some(import.span.clone());
+    let mut failures = 0;
+
+    while let Some(span) = rest.clone().filter(|_| failures < ATTEMPTS_MAX) {
+        let (route, rows) = client.first_region(&span).await;
+        let outcome = attempt(&route, &rows).await;
         record(world, import, &rows, began, outcome);
 
         if outcome == Outcome::Applied {
@@ -155,13 +170,7 @@ fn stores_to_stage_on(world: &World, route: &Route, rng: &mut StdRng) -> Vec<u64
     stores
 }
 
-pub(super) fn record(
-    world: &World,
-    import: &Import,
-    rows: &Span,
-    began: Duration,
-    outcome: Outcome,
-) {
+fn record(world: &World, import: &Import, rows: &Span, began: Duration, outcome: Outcome) {
     let interval = match outcome {
         Outcome::Rejected => return,
         Outcome::Undetermined => Interval {
@@ -217,8 +226,7 @@ async fn ingest(client: &Client, route: &Route, files: Vec<SSTMeta>) -> Outcome 
     };
     match client.track(name, attempt.await) {
         Ok(()) => Outcome::Applied,
-        Err(failure) if failure.is_undetermined() => Outcome::Undetermined,
-        Err(_) => Outcome::Rejected,
+        Err(failure) => failure.outcome(),
     }
 }
 

@@ -1,9 +1,7 @@
 //! Finds the status of a transaction and resolves its locks, as a client that meets them does.
 
-use kvproto::kvrpcpb::{
-    Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, LockInfo, Op,
-    PessimisticRollbackRequest, ResolveLockRequest,
-};
+use kvproto::kvrpcpb::{Action, LockInfo, Op};
+use test_tools::requests;
 
 use crate::combined::client::Client;
 use crate::combined::layout::memcomparable;
@@ -22,17 +20,14 @@ pub(super) async fn call<R: Request>(client: &Client, key: &[u8], request: R) ->
 }
 
 /// Removes a lock if its transaction has ended or expired.
-pub(super) async fn resolve(client: &Client, lock: &LockInfo) {
+pub(in crate::combined) async fn resolve(client: &Client, lock: &LockInfo) {
     let start_ts = lock.get_lock_version();
     let current_ts = client.timestamp().await;
     let age_ms = (current_ts >> LOGICAL_BITS).saturating_sub(start_ts >> LOGICAL_BITS);
     let is_expired = age_ms > lock.get_lock_ttl();
     let is_pessimistic = lock.get_lock_type() == Op::PessimisticLock;
 
-    let mut check = CheckTxnStatusRequest::default();
-    check.set_primary_key(lock.get_primary_lock().to_vec());
-    check.set_lock_ts(start_ts);
-    check.set_current_ts(current_ts);
+    let mut check = requests::check_txn_status(lock.get_primary_lock(), start_ts, current_ts);
     check.set_rollback_if_not_exist(is_expired);
     check.set_resolving_pessimistic_lock(is_pessimistic);
     let response = call(client, lock.get_primary_lock(), check).await;
@@ -70,9 +65,7 @@ pub(super) async fn async_commit_status(
 ) -> Option<TxnStatus> {
     let mut commit_ts = 0;
     for key in keys {
-        let mut check = CheckSecondaryLocksRequest::default();
-        check.set_start_version(start_ts);
-        check.mut_keys().push(key.clone());
+        let check = requests::check_secondary_locks([key], start_ts);
         let response = call(client, key, check).await;
 
         match response.get_locks() {
@@ -88,18 +81,14 @@ pub(super) async fn async_commit_status(
 
 /// Commits or rolls back all locks that a transaction has in the region of `key`.
 pub(super) async fn resolve_region(client: &Client, start_ts: u64, status: TxnStatus, key: &[u8]) {
-    let mut request = ResolveLockRequest::default();
-    request.set_start_version(start_ts);
-    if let TxnStatus::Committed(commit_ts) = status {
-        request.set_commit_version(commit_ts);
-    }
-    call(client, key, request).await;
+    let commit_ts = match status {
+        TxnStatus::Committed(commit_ts) => commit_ts,
+        TxnStatus::RolledBack => 0,
+    };
+    call(client, key, requests::resolve_lock(start_ts, commit_ts)).await;
 }
 
 pub(super) async fn roll_back_pessimistic(client: &Client, start_ts: u64, key: &[u8]) {
-    let mut request = PessimisticRollbackRequest::default();
-    request.set_start_version(start_ts);
-    request.set_for_update_ts(u64::MAX);
-    request.mut_keys().push(key.to_vec());
+    let request = requests::pessimistic_rollback([key], start_ts, u64::MAX);
     call(client, key, request).await;
 }

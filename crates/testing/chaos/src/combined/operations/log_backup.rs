@@ -15,10 +15,10 @@ use rand::seq::IndexedRandom as _;
 use super::reads::values_of;
 use super::tool::{RestoredCluster, try_ctl, verify};
 use super::{LOG_SOURCE, Operation};
-use crate::combined::client::pause;
 use crate::combined::history::{Interval, Read};
 use crate::combined::layout::{Api, KeyMode, Table};
 use crate::combined::world::World;
+use crate::polling::pause;
 
 /// A base fails if a long fault meets it.
 const BASE_ATTEMPTS_MAX: usize = 3;

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use txn_types::{Write, WriteType};
 
 use super::Operation;
-use super::ingest::{self, ATTEMPTS_MAX, Import};
+use super::ingest::{self, Import};
 use crate::combined::client::Client;
 use crate::combined::history::{Content, Order, Outcome};
 use crate::combined::layout::{Span, memcomparable};
@@ -46,25 +46,14 @@ pub(super) async fn run(world: &World, span: Span, rng: &mut StdRng) {
     };
     let import = Import {
         operation: Operation::Ingest,
-        span: span.clone(),
+        span,
         order: Order::CommitTs(ts..=ts),
         contents,
     };
 
-    let mut rest = Some(span);
-    let mut failures = 0;
-    while let Some(span) = rest.clone().filter(|_| failures < ATTEMPTS_MAX) {
-        let (route, rows) = client.first_region(&span).await;
-        let outcome = apply(client, &route, &rows, request.clone()).await;
-        ingest::record(world, &import, &rows, snapshot.requested, outcome);
-
-        if outcome == Outcome::Applied {
-            rest = span.after(&rows);
-        } else {
-            failures += 1;
-            client.back_off().await;
-        }
-    }
+    let attempt =
+        async |route: &Route, rows: &Span| apply(client, route, rows, request.clone()).await;
+    ingest::for_each_region(world, &import, snapshot.requested, attempt).await;
 }
 
 /// Writes a piece to a file, and returns the request for all of its entries.
@@ -115,7 +104,6 @@ async fn apply(client: &Client, route: &Route, rows: &Span, mut request: ApplyRe
     };
     match client.track("Apply", attempt.await) {
         Ok(()) => Outcome::Applied,
-        Err(failure) if failure.is_undetermined() => Outcome::Undetermined,
-        Err(_) => Outcome::Rejected,
+        Err(failure) => failure.outcome(),
     }
 }

@@ -9,7 +9,7 @@ mod careless;
 pub(super) mod compaction;
 mod http;
 mod ingest;
-mod locks;
+pub(super) mod locks;
 mod log_backup;
 mod log_replay;
 mod ranges;
@@ -27,9 +27,9 @@ use futures::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::client::pause;
 use super::layout::Api;
 use super::world::World;
+use crate::polling::pause;
 
 /// The sources of the reads that watches, log backups and HTTP clients add to the history.
 pub(super) const WATCH_SOURCE: &str = "the replica of a watch";

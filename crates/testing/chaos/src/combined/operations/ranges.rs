@@ -15,7 +15,7 @@ use super::{Operation, random_pause};
 use crate::combined::history::{Content, Order, Outcome, Time, Wipe, WipeKind, Write, WritePath};
 use crate::combined::layout::{KeyMode, Span};
 use crate::combined::pd::Route;
-use crate::combined::rpc::Failure;
+use crate::combined::rpc::{Failure, RangeRequest as _};
 use crate::combined::world::World;
 
 /// How far back a flashback goes.
@@ -40,18 +40,14 @@ pub(super) async fn wipe(world: &World, span: &Span) {
 async fn complete_wipe(world: &World, span: &Span, kind: WipeKind, began: Time) {
     let client = &world.client;
     let delete_rows = async |route: &Route, rows: &Span| {
-        let (start, end) = client.layout.bounds(rows);
+        let bounds = client.layout.bounds(rows);
         let error = match rows.table.mode {
             KeyMode::Txn => {
-                let mut request = DeleteRangeRequest::default();
-                request.set_start_key(start);
-                request.set_end_key(end);
+                let request = DeleteRangeRequest::over(bounds);
                 client.send_to_leader(route, request).await?.error
             }
             KeyMode::Raw => {
-                let mut request = RawDeleteRangeRequest::default();
-                request.set_start_key(start);
-                request.set_end_key(end);
+                let request = RawDeleteRangeRequest::over(bounds);
                 client.send_to_leader(route, request).await?.error
             }
         };
@@ -75,10 +71,7 @@ pub(super) async fn destroy(world: &World, rng: &mut StdRng) {
     let span = world.pick_span(table, rng);
     let calls = rng.random_range(1..=DESTROY_CALLS_MAX);
 
-    let (start, end) = client.layout.bounds(&span);
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(start);
-    request.set_end_key(end);
+    let request = UnsafeDestroyRangeRequest::over(client.layout.bounds(&span));
 
     let destroy_on = async |store_id: u64| {
         let mut context = Context::default();
@@ -120,10 +113,7 @@ pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
     let began = world.now();
     let start_ts = client.timestamp().await;
     let prepare = async |route: &Route, rows: &Span| {
-        let (start, end) = client.layout.bounds(rows);
-        let mut request = PrepareFlashbackToVersionRequest::default();
-        request.set_start_key(start);
-        request.set_end_key(end);
+        let mut request = PrepareFlashbackToVersionRequest::over(client.layout.bounds(rows));
         request.set_version(target.ts);
         request.set_start_ts(start_ts);
         Failure::of_text(&client.send_to_leader(route, request).await?.error)
@@ -132,10 +122,7 @@ pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
 
     let commit_ts = client.timestamp().await;
     let finish = async |route: &Route, rows: &Span| {
-        let (start, end) = client.layout.bounds(rows);
-        let mut request = FlashbackToVersionRequest::default();
-        request.set_start_key(start);
-        request.set_end_key(end);
+        let mut request = FlashbackToVersionRequest::over(client.layout.bounds(rows));
         request.set_version(target.ts);
         request.set_start_ts(start_ts);
         request.set_commit_ts(commit_ts);

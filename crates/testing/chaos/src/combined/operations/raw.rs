@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kvproto::kvrpcpb::{
     KvPair, RawBatchDeleteRequest, RawBatchPutRequest, RawCASRequest, RawDeleteRequest,
-    RawPutRequest,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use test_tools::requests;
 
 use super::{Operation, reads};
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Read, Write, WritePath};
@@ -92,18 +92,15 @@ pub(super) async fn run(world: &World, operation: Operation, rng: &mut StdRng) {
 /// Returns the pair that a put sends, and its TTL in seconds.
 fn encode(world: &World, (key, content): &(Key, Content)) -> (KvPair, u64) {
     let layout = &world.client.layout;
-    let mut pair = KvPair::default();
-    pair.set_key(layout.key(*key));
 
     let (value, ttl) = match *content {
-        Content::Put(value) => (value, 0),
-        Content::Expiring(value, ttl) => (value, ttl.as_secs()),
+        Content::Put(value) => (layout.value(value), 0),
+        Content::Expiring(value, ttl) => (layout.value(value), ttl.as_secs()),
         Content::Delete | Content::Until(..) | Content::Lock(_) | Content::CopyOf { .. } => {
-            return (pair, 0);
+            (Vec::new(), 0)
         }
     };
-    pair.set_value(layout.value(value));
-    (pair, ttl)
+    (requests::pair(layout.key(*key), value), ttl)
 }
 
 /// Writes keys of one region, with the RPC for one key or that for many.
@@ -129,9 +126,7 @@ async fn write(
             client.send_to_leader(route, request).await?.error
         }
         (_, [pair]) => {
-            let mut request = RawPutRequest::default();
-            request.set_key(pair.key.clone());
-            request.set_value(pair.value.clone());
+            let mut request = requests::raw_put(&pair.key, &pair.value);
             request.set_ttl(ttls[0]);
             client.send_to_leader(route, request).await?.error
         }
@@ -158,8 +153,8 @@ async fn put_if_absent(world: &World, row: &Span, content: &(Key, Content)) -> O
     let (route, _) = world.client.first_region(row).await;
     let response = match world.client.send_to_leader(&route, request).await {
         Ok(response) if response.error.is_empty() => response,
-        Err(failure) if !failure.is_undetermined() => return Outcome::Rejected,
-        _ => return Outcome::Undetermined,
+        Ok(_) => return Outcome::Undetermined,
+        Err(failure) => return failure.outcome(),
     };
 
     let previous = match response.previous_not_exist {

@@ -15,7 +15,7 @@ use crate::combined::client::Client;
 use crate::combined::history::{BrokenRead, Read};
 use crate::combined::layout::{Key, KeyMode, Span, Value};
 use crate::combined::pd::Route;
-use crate::combined::rpc::Failure;
+use crate::combined::rpc::{Failure, RangeRequest as _};
 use crate::combined::world::{Snapshot, World};
 
 /// How old the timestamp of a read may be. A stale read needs about 1.5 s.
@@ -57,13 +57,9 @@ pub(super) async fn read_a_replica(world: &World, rng: &mut StdRng) {
     };
     match scan(world, (&route, peer), mode, &span, &snapshot).await {
         Ok(Scanned::Recorded) => {}
-        Ok(Scanned::Locked(lock)) => resolve_lock(world, &lock).await,
+        Ok(Scanned::Locked(lock)) => locks::resolve(client, &lock).await,
         Err(_) => client.refresh().await,
     }
-}
-
-pub(in crate::combined) async fn resolve_lock(world: &World, lock: &LockInfo) {
-    locks::resolve(&world.client, lock).await;
 }
 
 /// Scans rows of one region on one replica, once.
@@ -164,21 +160,17 @@ pub(super) async fn send_scan(
     span: &Span,
     ts: u64,
 ) -> Result<Vec<KvPair>, Failure> {
-    let (start, end) = client.layout.bounds(span);
+    let bounds = client.layout.bounds(span);
     // One more than the rows, so that a key which no client has written is noticed.
     let limit = span.rows.len() as u32 + 1;
 
     if span.table.mode == KeyMode::Raw {
-        let mut request = RawScanRequest::default();
-        request.set_start_key(start);
-        request.set_end_key(end);
+        let mut request = RawScanRequest::over(bounds);
         request.set_limit(limit);
         return Ok(client.send(context, request).await?.kvs.into_vec());
     }
 
-    let mut request = ScanRequest::default();
-    request.set_start_key(start);
-    request.set_end_key(end);
+    let mut request = ScanRequest::over(bounds);
     request.set_limit(limit);
     request.set_version(ts);
     let mut response = client.send(context, request).await?;

@@ -13,12 +13,13 @@ use tokio::task::spawn_blocking;
 
 use super::reads::send_scan;
 use crate::POLL_INTERVAL;
-use crate::combined::client::{Client, pause};
+use crate::combined::client::Client;
 use crate::combined::layout::Span;
 use crate::combined::pd::Route;
 use crate::combined::rpc::Failure;
 use crate::combined::world::World;
 use crate::identity::Identity;
+use crate::polling::pause;
 
 /// A job gives up after six of these, which is shorter than some faults. It is resumed then.
 pub(super) const TIMEOUT: &str = "--timeout=1s";

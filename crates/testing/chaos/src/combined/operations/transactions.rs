@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CleanupRequest, CommitRequest, FlushRequest, KeyError, Mutation, Op,
-    PessimisticLockRequest, PrewriteRequest, PrewriteRequest_PessimisticAction,
-    TxnHeartBeatRequest,
+    CleanupRequest, FlushRequest, KeyError, Mutation, Op, PrewriteRequest,
+    PrewriteRequest_PessimisticAction,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use test_tools::requests;
 
 use super::locks::{self, TxnStatus, call};
 use super::{Operation, random_pause};
 use crate::combined::client::Client;
-use crate::combined::history::{Content, Order, Outcome, Write, WritePath};
+use crate::combined::history::{Content, Outcome};
 use crate::combined::layout::{Key, KeyMode, memcomparable};
 use crate::combined::world::World;
 
@@ -40,12 +40,9 @@ struct Failed;
 
 pub(super) async fn run(world: &World, mode: Operation, rng: &mut StdRng) {
     let client = &world.client;
-    let contents = Vec::from_iter(pick_keys(client, mode, rng).await.into_iter().map(|key| {
-        match rng.random_ratio(1, 4) {
-            true => (key, Content::Delete),
-            false => (key, Content::Put(world.random_value(key, rng))),
-        }
-    }));
+    let keys = pick_keys(world, mode, rng).await;
+    let with_content = |key: &Key| (*key, world.random_content(*key, rng));
+    let contents = Vec::from_iter(keys.iter().map(with_content));
 
     let snapshot = world.snapshot().await;
     let began = snapshot.requested;
@@ -66,48 +63,37 @@ pub(super) async fn run(world: &World, mode: Operation, rng: &mut StdRng) {
     }
     transaction.finish(status).await;
 
-    let (outcome, commit_ts) = match status {
-        TxnStatus::Committed(commit_ts) => (Outcome::Applied, commit_ts..=commit_ts),
-        // The range matters if a wipe has hidden a commit from this client.
-        TxnStatus::RolledBack => {
-            let now = client.timestamp().await;
-            (Outcome::Rejected, transaction.start_ts..=now)
+    let result = match status {
+        TxnStatus::Committed(commit_ts) => {
+            world.note_write(mode, keys.into_iter(), began);
+            Ok(commit_ts)
         }
+        TxnStatus::RolledBack => Err(Outcome::Rejected),
     };
-    if outcome == Outcome::Applied {
-        world.note_write(mode, contents.iter().map(|(key, _)| *key), began);
-    }
-    world.history.lock().writes.push(Write {
-        operation: mode,
-        path: WritePath::Transaction,
-        interval: world.since(began),
-        order: Order::CommitTs(commit_ts),
-        outcome,
-        contents,
-    });
+    let write = world
+        .transaction_write(mode, began, transaction.start_ts, result, contents)
+        .await;
+    world.history.lock().writes.push(write);
 }
 
-async fn pick_keys(client: &Client, mode: Operation, rng: &mut StdRng) -> BTreeSet<Key> {
-    let layout = &client.layout;
-    let count = rng.random_range(1..=KEYS_MAX);
-
-    if mode == Operation::OnePhaseCommit {
-        let span = layout.random_table(KeyMode::Txn, rng).random_span(rng);
-        let (_, in_one_region) = client.first_region(&span).await;
-        return in_one_region.keys().take(count).collect();
+async fn pick_keys(world: &World, mode: Operation, rng: &mut StdRng) -> BTreeSet<Key> {
+    if mode != Operation::OnePhaseCommit {
+        return world.random_keys(KEYS_MAX, rng);
     }
-    let random_key = |_| layout.random_table(KeyMode::Txn, rng).random_key(rng);
-    (0..count).map(random_key).collect()
+
+    let count = rng.random_range(1..=KEYS_MAX);
+    let table = world.client.layout.random_table(KeyMode::Txn, rng);
+    let (_, in_one_region) = world.client.first_region(&table.random_span(rng)).await;
+    in_one_region.keys().take(count).collect()
 }
 
 fn mutation(client: &Client, (key, content): &(Key, Content)) -> Mutation {
-    let mut mutation = Mutation::default();
-    mutation.set_key(client.layout.key(*key));
+    let key = client.layout.key(*key);
+
     match content {
-        Content::Put(value) => mutation.set_value(client.layout.value(*value)),
-        _ => mutation.set_op(Op::Del),
+        Content::Put(value) => requests::put(key, client.layout.value(*value)),
+        _ => requests::mutation(Op::Del, key),
     }
-    mutation
 }
 
 impl Transaction<'_> {
@@ -132,10 +118,9 @@ impl Transaction<'_> {
         self.commit_primary().await
     }
 
+    /// Returns the prewrite of all keys.
     fn prewrite_request(&self) -> PrewriteRequest {
-        let mut request = PrewriteRequest::default();
-        request.set_primary_lock(self.primary().to_vec());
-        request.set_start_version(self.start_ts);
+        let mut request = requests::prewrite(self.mutations.clone(), self.start_ts);
         request.set_lock_ttl(LOCK_TTL_MS);
         request.set_txn_size(self.mutations.len() as u64);
         request
@@ -146,7 +131,7 @@ impl Transaction<'_> {
         let mut min_commit_timestamps = Vec::new();
         for mutation in &self.mutations {
             let mut request = template.clone();
-            request.mut_mutations().push(mutation.clone());
+            request.set_mutations(vec![mutation.clone()].into());
             if mutation.key != self.primary() {
                 request.clear_secondaries();
             }
@@ -160,7 +145,6 @@ impl Transaction<'_> {
 
     async fn commit_in_one_phase(&self) -> Result<u64, Failed> {
         let mut request = self.prewrite_request();
-        request.set_mutations(self.mutations.clone().into());
         request.set_try_one_pc(true);
         request.set_min_commit_ts(self.client.timestamp().await + 1);
 
@@ -194,15 +178,8 @@ impl Transaction<'_> {
     async fn lock_and_prewrite(&self) -> Result<(), Failed> {
         let for_update_ts = self.client.timestamp().await;
         for key in self.keys() {
-            let mut mutation = Mutation::default();
-            mutation.set_op(Op::PessimisticLock);
-            mutation.set_key(key.clone());
-
-            let mut request = PessimisticLockRequest::default();
-            request.mut_mutations().push(mutation);
+            let mut request = requests::pessimistic_lock([&key], self.start_ts, for_update_ts);
             request.set_primary_lock(self.primary().to_vec());
-            request.set_start_version(self.start_ts);
-            request.set_for_update_ts(for_update_ts);
             request.set_lock_ttl(LOCK_TTL_MS);
             request.set_wait_timeout(LOCK_WAIT_MS);
 
@@ -247,10 +224,7 @@ impl Transaction<'_> {
     }
 
     async fn heartbeat(&self) {
-        let mut request = TxnHeartBeatRequest::default();
-        request.set_primary_lock(self.primary().to_vec());
-        request.set_start_version(self.start_ts);
-        request.set_advise_lock_ttl(2 * LOCK_TTL_MS);
+        let request = requests::heartbeat(self.primary(), self.start_ts, 2 * LOCK_TTL_MS);
         call(self.client, self.primary(), request).await;
     }
 
@@ -272,10 +246,7 @@ impl Transaction<'_> {
     }
 
     async fn commit_key(&self, key: &[u8], commit_ts: u64) -> Result<(), Failed> {
-        let mut request = CommitRequest::default();
-        request.mut_keys().push(key.to_vec());
-        request.set_start_version(self.start_ts);
-        request.set_commit_version(commit_ts);
+        let request = requests::commit([key], self.start_ts, commit_ts);
 
         match call(self.client, key, request).await.has_error() {
             true => Err(Failed),
@@ -325,9 +296,7 @@ impl Transaction<'_> {
                         locks::roll_back_pessimistic(self.client, self.start_ts, &key).await;
                     }
 
-                    let mut request = BatchRollbackRequest::default();
-                    request.set_start_version(self.start_ts);
-                    request.mut_keys().push(key.clone());
+                    let request = requests::rollback([&key], self.start_ts);
                     call(self.client, &key, request).await;
                 }
             }

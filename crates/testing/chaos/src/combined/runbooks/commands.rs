@@ -10,8 +10,8 @@ use test_cluster::Process;
 use tokio::time::Instant;
 
 use super::{Commands, Drill};
-use crate::combined::client::pause;
 use crate::combined::{CATCH_UP_TIMEOUT, HEALTH_POLL_INTERVAL};
+use crate::polling::pause;
 
 /// The first run of a command is killed after this time, and each further run later by a factor.
 const FIRST_KILL_DELAY: Duration = Duration::from_millis(20);

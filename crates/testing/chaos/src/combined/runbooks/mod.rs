@@ -13,11 +13,11 @@ use anyhow::{Context as _, bail, ensure};
 use tokio::time::Instant;
 
 pub(super) use self::manual::Runbook;
-use super::client::pause;
 use super::history::Outcome;
 use super::maintenance::STOP_TIMEOUT;
 use super::{CATCH_UP_TIMEOUT, HEALTH_POLL_INTERVAL, Run};
 use crate::cluster::Server;
+use crate::polling::pause;
 
 /// So many acknowledged writes show that the clients make progress.
 const PROGRESS_WRITES: usize = 30;

@@ -8,8 +8,8 @@ use test_cluster::get;
 
 use super::commands::DOWN;
 use super::{Commands, Drill, Stop};
-use crate::combined::client::pause;
 use crate::combined::damage::{COPY_AGE, copy_directory, copy_of};
+use crate::polling::pause;
 
 /// What `tikv-ctl recover` says before it loses writes.
 const LOST_REPLICAS_NOTICE: &str = "writes that only the lost replicas had are lost";

@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use test_cluster::Response;
 use tokio::net::TcpStream;
 
-use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Read, Write, WritePath};
+use crate::combined::history::{Content, Order, Outcome, Read, Write};
 use crate::combined::layout::{Key, Span, Value};
 use crate::combined::operations::{HTTP_SOURCE, Operation, application};
 use crate::combined::world::{Snapshot, World};
@@ -150,23 +150,9 @@ impl<'a> Exchange<'a> {
         }
         application::until_unlocked(world, application::client_of(world).await, &keys).await;
 
-        let (outcome, commit_range, ended) = match commit_ts {
-            Ok(commit_ts) => (Outcome::Applied, commit_ts..=commit_ts, world.now()),
-            Err(Outcome::Undetermined) => (Outcome::Undetermined, self.before.ts..=u64::MAX, NEVER),
-            Err(outcome) => {
-                let now = world.client.timestamp().await;
-                (outcome, self.before.ts..=now, world.now())
-            }
-        };
-
-        let write = Write {
-            operation: Operation::Http,
-            path: WritePath::Transaction,
-            interval: Interval { began, ended },
-            order: Order::CommitTs(commit_range),
-            outcome,
-            contents,
-        };
+        let write = world
+            .transaction_write(Operation::Http, began, self.before.ts, commit_ts, contents)
+            .await;
         let mut history = world.history.lock();
 
         // The server retries conflicts, and those attempts may have left rollback records.

@@ -1,6 +1,5 @@
 //! Gets, puts, deletes and transactions.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use base64::Engine as _;
@@ -12,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use super::exchange::{Exchange, NOT_FOUND, bytes_of, json_of, timestamp_of};
 use crate::combined::history::{Content, Outcome};
-use crate::combined::layout::{Key, KeyMode, Table, Value};
+use crate::combined::layout::{Key, Table, Value};
 use crate::combined::operations::reads::parse_value;
 
 const GETS_MAX: usize = 16;
@@ -37,21 +36,6 @@ pub(super) fn path_of(key: Key) -> String {
 }
 
 impl Exchange<'_> {
-    fn random_keys(&self, count_max: usize, rng: &mut StdRng) -> BTreeSet<Key> {
-        let layout = &self.world.client.layout;
-        let count = rng.random_range(1..=count_max);
-
-        let random_key = |_| layout.random_table(KeyMode::Txn, rng).random_key(rng);
-        (0..count).map(random_key).collect()
-    }
-
-    fn random_content(&self, key: Key, rng: &mut StdRng) -> Content {
-        match rng.random_ratio(1, 4) {
-            true => Content::Delete,
-            false => Content::Put(self.world.random_value(key, rng)),
-        }
-    }
-
     /// Sends one get. Returns `None` after a failure.
     async fn fetch(&self, key: Key, rng: &mut StdRng) -> Option<Stored> {
         let server = self.pick_server(rng).await;
@@ -92,7 +76,7 @@ impl Exchange<'_> {
     }
 
     pub(super) async fn get_several(&self, rng: &mut StdRng) {
-        for key in self.random_keys(GETS_MAX, rng) {
+        for key in self.world.random_keys(GETS_MAX, rng) {
             if self.get(key, rng).await.is_none() {
                 return;
             }
@@ -118,7 +102,7 @@ impl Exchange<'_> {
         let count = rng.random_range(1..=CONCURRENT_WRITES_MAX);
         let keys = Vec::from_iter((0..count).map(|_| table.random_key(rng)));
 
-        let write = |key: &Key| self.write(server, *key, self.random_content(*key, rng));
+        let write = |key: &Key| self.write(server, *key, self.world.random_content(*key, rng));
         join_all(keys.iter().map(write)).await;
     }
 
@@ -182,7 +166,7 @@ impl Exchange<'_> {
     /// Puts and deletes keys of several tables, if `compared_key` keeps its version. Half of the
     /// time another request writes that key meanwhile.
     pub(super) async fn transact(&self, compared_key: Key, rng: &mut StdRng) {
-        let mut keys = self.random_keys(TRANSACTION_KEYS_MAX, rng);
+        let mut keys = self.world.random_keys(TRANSACTION_KEYS_MAX, rng);
         keys.remove(&compared_key);
         if keys.is_empty() {
             return;
@@ -197,7 +181,7 @@ impl Exchange<'_> {
         let mut contents = vec![(compared_key, Content::Lock(compared.value))];
         let mut operations = Vec::new();
         for key in keys {
-            let content = self.random_content(key, rng);
+            let content = self.world.random_content(key, rng);
             contents.push((key, content));
             operations.push(self.operation_of(key, content));
         }
@@ -226,7 +210,7 @@ impl Exchange<'_> {
         let rival_server = self.pick_server(rng).await;
         let rival = async {
             if rng.random() {
-                let content = self.random_content(compared_key, rng);
+                let content = self.world.random_content(compared_key, rng);
                 self.write(rival_server, compared_key, content).await;
             }
         };

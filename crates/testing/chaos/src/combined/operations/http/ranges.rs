@@ -12,10 +12,11 @@ use tokio::time::timeout;
 
 use super::exchange::{Exchange, Rows, bytes_of, json_of, timestamp_of};
 use crate::POLL_INTERVAL;
-use crate::combined::client::{BACKOFF, pause};
+use crate::combined::client::BACKOFF;
 use crate::combined::history::Content;
 use crate::combined::layout::{Key, Span};
 use crate::combined::operations::reads::parse_value;
+use crate::polling::pause;
 
 const PAGE_ITEMS_MAX: usize = 40;
 /// Enough deleted keys that a scan remembers them, and few enough values for one transaction.

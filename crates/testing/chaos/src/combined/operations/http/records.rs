@@ -11,11 +11,12 @@ use test_cluster::Response;
 
 use super::exchange::{Exchange, json_of, timestamp_of};
 use super::keys::path_of;
-use crate::combined::client::{BACKOFF, pause};
+use crate::combined::client::BACKOFF;
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Write, WritePath};
 use crate::combined::layout::{COUNTER_PREFIX, Key};
 use crate::combined::operations::Operation;
 use crate::combined::pd::LOGICAL_BITS;
+use crate::polling::pause;
 
 const REPEATS: usize = 3;
 const REPEAT_DELAY_MAX: Duration = Duration::from_millis(50);
@@ -70,6 +71,21 @@ impl Exchange<'_> {
         }
     }
 
+    async fn send_repeats(
+        &self,
+        repeats: &Repeats,
+        request: (&str, &str),
+        body: &[u8],
+    ) -> Vec<Result<Response, Outcome>> {
+        let headers = [("Idempotency-Key", repeats.idempotency_key.as_str())];
+
+        let attempt = async |(server, delay): &(SocketAddr, Duration)| {
+            pause(*delay).await;
+            self.send(*server, request, &headers, body).await
+        };
+        join_all(repeats.attempts.iter().map(attempt)).await
+    }
+
     /// Returns a write that has done nothing but leave rollback records, unless a wipe or a
     /// recovery has disturbed it.
     fn side_effects(&self, contents: Vec<(Key, Content)>, last_ts: Option<u64>) -> Write {
@@ -94,13 +110,7 @@ impl Exchange<'_> {
         let path = path_of(key);
 
         let repeats = self.plan_repeats(rng).await;
-        let headers = [("Idempotency-Key", repeats.idempotency_key.as_str())];
-
-        let attempt = async |(server, delay): &(SocketAddr, Duration)| {
-            pause(*delay).await;
-            self.send(*server, ("PUT", &path), &headers, &body).await
-        };
-        let results = join_all(repeats.attempts.iter().map(attempt)).await;
+        let results = self.send_repeats(&repeats, ("PUT", &path), &body).await;
 
         let have_all_ended = !results
             .iter()
@@ -133,16 +143,7 @@ impl Exchange<'_> {
         }
 
         let body = json!({ "success": [{ "add": { "key": key, "delta": 1 } }] }).to_string();
-        let increment = async |repeats: &Repeats| {
-            let headers = [("Idempotency-Key", repeats.idempotency_key.as_str())];
-
-            let attempt = async |(server, delay): &(SocketAddr, Duration)| {
-                pause(*delay).await;
-                self.send(*server, ("POST", "/v1/txn"), &headers, body.as_bytes())
-                    .await
-            };
-            join_all(repeats.attempts.iter().map(attempt)).await
-        };
+        let increment = |repeats| self.send_repeats(repeats, ("POST", "/v1/txn"), body.as_bytes());
 
         let mut anomaly = None;
         let mut sums = Vec::new();
