@@ -1,13 +1,11 @@
 //! The commit protocols, and the outcome that a commit reports when requests go astray.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, Error, Request, TimeStamp, TransactionOptions};
 use futures::TryStreamExt as _;
 use futures::future::select;
-use parking_lot::Mutex;
 use test_case::test_case;
 
 use crate::world::{Delivery, LOCK_TTL, TIMEOUT, World, name_of, put_all, text_of};
@@ -65,13 +63,7 @@ fn is_committed(world: &World) -> bool {
 #[test_case(Protocol::TwoPhase, &["Prewrite", "Prewrite", "Prewrite", "Commit"], &["Commit"; 3])]
 fn caller_waits_only_for_the_commit_point(protocol: Protocol, awaited: &[&str], later: &[&str]) {
     let world = protocol.world(1);
-    let sent = Arc::new(Mutex::new(Vec::new()));
-
-    let log = sent.clone();
-    let client = world.client_with(move |request| {
-        log.lock().push(name_of(request));
-        Delivery::Served
-    });
+    let (client, sent) = world.recording_client(|request| Some(name_of(request)));
 
     let options = protocol.options(TransactionOptions::optimistic());
     let commit_ts = world.run(write_keys(&client, options)).unwrap();
@@ -341,14 +333,9 @@ fn large_transaction_is_divided_by_region_and_size() {
     const PAIRS: usize = 1000;
 
     let world = World::new(1, &["0300", "0600"]);
-    let sizes = Arc::new(Mutex::new(Vec::new()));
-
-    let log = sizes.clone();
-    let client = world.client_with(move |request| {
-        if let Request::Prewrite(prewrite) = request {
-            log.lock().push(prewrite.get_mutations().len());
-        }
-        Delivery::Served
+    let (client, sizes) = world.recording_client(|request| match request {
+        Request::Prewrite(prewrite) => Some(prewrite.get_mutations().len()),
+        _ => None,
     });
 
     let mut transaction = world.run(client.begin()).unwrap();

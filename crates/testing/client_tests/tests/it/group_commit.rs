@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Error, GroupCommitter, Request, Result, TimeStamp, TransactionOptions};
 use futures::future::{join, join_all, select};
 use online_config::ReadableSize;
-use parking_lot::Mutex;
 use test_case::test_case;
 use txn_types::Key;
 
@@ -16,9 +14,7 @@ use crate::world::{Delivery, LOCK_TTL, TIMEOUT, World, text_of};
 
 const ANONYMOUS: &[String] = &[];
 
-/// The keys of each prewrite that a client has sent.
-type Prewrites = Arc<Mutex<Vec<Vec<String>>>>;
-
+/// Returns the keys of a prewrite.
 fn keys_of(request: &Request) -> Option<Vec<String>> {
     let Request::Prewrite(prewrite) = request else {
         return None;
@@ -27,17 +23,6 @@ fn keys_of(request: &Request) -> Option<Vec<String>> {
     let mutations = prewrite.mutations.iter();
     let keys = mutations.map(|mutation| mutation.key.escape_ascii().to_string());
     Some(keys.collect())
-}
-
-fn recording_committer(world: &World) -> (GroupCommitter, Prewrites) {
-    let prewrites = Prewrites::default();
-
-    let log = prewrites.clone();
-    let client = world.client_with(move |request| {
-        log.lock().extend(keys_of(request));
-        Delivery::Served
-    });
-    (GroupCommitter::new(client), prewrites)
 }
 
 /// Puts a key with itself as the value.
@@ -54,7 +39,8 @@ fn value_at(world: &World, key: &str, ts: TimeStamp) -> Option<Vec<u8>> {
 #[test]
 fn concurrent_writes_share_transactions_and_appear_at_their_timestamps() {
     let world = World::new(1, &[]);
-    let (committer, prewrites) = recording_committer(&world);
+    let (client, prewrites) = world.recording_client(keys_of);
+    let committer = GroupCommitter::new(client);
     let keys = Vec::from_iter((0..100).map(|number| format!("key {number}")));
 
     let began = world.pd.now();
@@ -89,7 +75,8 @@ fn each_write_of_one_key_gets_a_version_of_its_own() {
 #[test]
 fn group_has_the_keys_of_one_caller_in_one_region() {
     let world = World::new(1, &["m"]);
-    let (committer, prewrites) = recording_committer(&world);
+    let (client, prewrites) = world.recording_client(keys_of);
+    let committer = GroupCommitter::new(client);
     let first = ["first".to_owned()];
     let second = ["second".to_owned()];
 

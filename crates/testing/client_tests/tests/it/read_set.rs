@@ -1,10 +1,7 @@
 //! A transaction with a read set commits only if its reads hold at its commit timestamp.
 
-use std::sync::Arc;
-
 use client::{Client, Error, Gateway, KeySpan, ReadSet, Request, Result, TimeStamp, Transaction};
 use futures::future::{join, join_all};
-use parking_lot::Mutex;
 use test_case::test_case;
 
 use crate::world::{Delivery, LOCK_TTL, World, name_of, put_all, text_of};
@@ -88,13 +85,7 @@ fn older_of_two_crossed_transactions_gives_way_without_a_wait() {
 #[test]
 fn transaction_that_writes_its_read_key_commits_in_one_phase() {
     let world = World::new(1, &[]);
-    let names = Arc::<Mutex<Vec<String>>>::default();
-
-    let log = names.clone();
-    let client = world.client_with(move |request| {
-        log.lock().push(name_of(request));
-        Delivery::Served
-    });
+    let (client, names) = world.recording_client(|request| Some(name_of(request)));
 
     let transaction = world.run(begin_fenced(&client, "counter", "counter"));
     world.run(transaction.commit()).unwrap();

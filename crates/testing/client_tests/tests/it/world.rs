@@ -173,6 +173,21 @@ impl World {
         self.connect(None, Box::new(script))
     }
 
+    /// Returns a client whose requests are all served, and what `describe` has returned for them.
+    pub(crate) fn recording_client<T: Send + 'static>(
+        &self,
+        describe: fn(&Request) -> Option<T>,
+    ) -> (Client, Arc<Mutex<Vec<T>>>) {
+        let recorded = Arc::new(Mutex::new(Vec::new()));
+
+        let log = recorded.clone();
+        let client = self.client_with(move |request| {
+            log.lock().extend(describe(request));
+            Delivery::Served
+        });
+        (client, recorded)
+    }
+
     fn connect(&self, keyspace_id: Option<u32>, script: Script) -> Client {
         let runtime = self.stepper.runtime();
         let network = Arc::new(Network {
