@@ -38,7 +38,9 @@ use tracker::TrackerHandle;
 use txn_types::reserved::{is_encoded_reserved, range_near};
 use txn_types::{Key, KeyRange, LockValue, TimeStamp, Write};
 
-use super::flashback_steps::{CommitFirst, LockFirst, RewriteKeys, RollbackLocks};
+use super::flashback_steps::{
+    CommitFirst, LockFirst, RewriteKeys, RollbackLocks, Step, StepCommand,
+};
 use super::take_context;
 use crate::api::check_txn_range;
 use crate::deadline::Deadline;
@@ -140,6 +142,11 @@ impl Target {
         }
     }
 
+    /// Returns a reader at `ts`, which fills the block cache unless the request forbids it.
+    pub(super) fn reader<S: Snapshot>(&self, ts: TimeStamp, snapshot: S) -> SnapshotReader<S> {
+        SnapshotReader::new(ts, snapshot, !self.ctx.get_not_fill_cache())
+    }
+
     /// Returns the `FlashbackNotPrepared` region error.
     pub(super) fn not_prepared(&self) -> Error {
         kv::Error::from(region_error::flashback_not_prepared(
@@ -160,13 +167,7 @@ impl TryFrom<kvrpcpb::PrepareFlashbackToVersionRequest> for PrepareFlashback {
 
     fn try_from(mut req: kvrpcpb::PrepareFlashbackToVersionRequest) -> Result<Self> {
         let ctx = req.context.take();
-        let target = Target::new(
-            ctx,
-            req.get_start_key(),
-            req.get_end_key(),
-            req.get_version(),
-            req.get_start_ts(),
-        )?;
+        let target = Target::new(ctx, &req.start_key, &req.end_key, req.version, req.start_ts)?;
         Ok(Self { target })
     }
 }
@@ -225,13 +226,7 @@ impl TryFrom<kvrpcpb::FlashbackToVersionRequest> for Flashback {
 
     fn try_from(mut req: kvrpcpb::FlashbackToVersionRequest) -> Result<Self> {
         let ctx = req.context.take();
-        let target = Target::new(
-            ctx,
-            req.get_start_key(),
-            req.get_end_key(),
-            req.get_version(),
-            req.get_start_ts(),
-        )?;
+        let target = Target::new(ctx, &req.start_key, &req.end_key, req.version, req.start_ts)?;
         let (start_ts, commit_ts) = (target.start_ts, TimeStamp::from(req.get_commit_ts()));
         if commit_ts <= start_ts {
             return Err(mvcc::Error::InvalidTxnTso {
@@ -381,11 +376,17 @@ impl<E: Engine, L: LockManager> Work<E, L> {
 
     async fn write(&self, first: Key, commit_ts: TimeStamp) -> Result<()> {
         self.rewrite(&first, commit_ts).await?;
-        let command = CommitFirst {
-            target: self.target.clone(),
+        let step = CommitFirst {
             key: first,
             commit_ts,
         };
+        self.run_step(step).await
+    }
+
+    async fn run_step<T: Step>(&self, step: T) -> Result<T::Output> {
+        let target = self.target.clone();
+        let command = StepCommand { target, step };
+
         self.scheduler
             .run_until(self.deadline, command, self.tracker.clone())
             .await
@@ -405,8 +406,7 @@ impl<E: Engine, L: LockManager> Work<E, L> {
             ..SnapshotContext::new(ctx.clone())
         };
         let snapshot = self.scheduler.snapshot(view, &self.deadline).await?;
-        let fill_cache = !ctx.get_not_fill_cache();
-        Ok(SnapshotReader::new(TimeStamp::zero(), snapshot, fill_cache))
+        Ok(self.target.reader(TimeStamp::zero(), snapshot))
     }
 
     async fn roll_back_locks(&self) -> Result<()> {
@@ -425,14 +425,7 @@ impl<E: Engine, L: LockManager> Work<E, L> {
             if locks.is_empty() {
                 yield_now().await;
             } else {
-                let command = RollbackLocks {
-                    target: self.target.clone(),
-                    locks,
-                };
-                let round = self
-                    .scheduler
-                    .run_until(self.deadline, command, self.tracker.clone());
-                next = round.await?.or(next);
+                next = self.run_step(RollbackLocks { locks }).await?.or(next);
             }
             if next.is_none() {
                 return Ok(());
@@ -462,12 +455,8 @@ impl<E: Engine, L: LockManager> Work<E, L> {
         loop {
             let (_, changed) = self.changed_keys(PREPARE, from.as_ref(), 1).await?;
             if let Some((key, _)) = changed.keys.into_iter().next() {
-                let target = self.target.clone();
-                let command = LockFirst { target, key };
-                let lock = self
-                    .scheduler
-                    .run_until(self.deadline, command, self.tracker.clone());
-                return lock.await.map(|()| true);
+                self.run_step(LockFirst { key }).await?;
+                return Ok(true);
             }
             if changed.next.is_none() {
                 return Ok(false);
@@ -539,16 +528,12 @@ impl<E: Engine, L: LockManager> Work<E, L> {
             if keys.is_empty() {
                 yield_now().await;
             } else {
-                let command = RewriteKeys {
-                    target: self.target.clone(),
+                let step = RewriteKeys {
                     first: first.clone(),
                     keys,
                     commit_ts,
                 };
-                let round = self
-                    .scheduler
-                    .run_until(self.deadline, command, self.tracker.clone());
-                next = round.await?.or(next);
+                next = self.run_step(step).await?.or(next);
             }
             if next.is_none() {
                 return Ok(());

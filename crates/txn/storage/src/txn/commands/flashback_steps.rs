@@ -17,38 +17,101 @@ use crate::txn::command::{WriteCommand, WriteContext, WriteResult};
 /// Bytes of changes after which the rest is left to another round.
 const WRITE_SIZE_MAX: usize = 32 * 1024;
 
-/// Rolls back the locks of other transactions.
-#[derive(Clone, Debug)]
-pub(super) struct RollbackLocks {
-    pub(super) target: Target,
-    pub(super) locks: Vec<(Key, LockValue)>,
+/// A write step of a flashback, which the scheduler runs as a [`StepCommand`].
+pub(super) trait Step: Clone + Send + Sync + 'static {
+    /// The output of the step.
+    type Output: Send + 'static;
+
+    /// The label in metrics and logs.
+    const KIND: &'static str;
+
+    /// Whether the step must fail once the GC safe point has passed the version. That includes the
+    /// commit: a key deleted after the version may have been garbage collected with its old value,
+    /// and would then look unchanged.
+    const NEEDS_OLD_VERSION: bool = true;
+
+    /// Returns the encoded keys to latch.
+    fn keys(&self) -> Vec<&[u8]>;
+
+    /// Returns the bytes that count against the pending write threshold.
+    fn write_bytes(&self) -> usize {
+        self.keys().iter().map(|key| key.len()).sum()
+    }
+
+    /// Processes the step on a snapshot that shows the region in this flashback.
+    fn process<S: Snapshot>(
+        self,
+        target: &Target,
+        snapshot: S,
+        ctx: &mut WriteContext<'_>,
+    ) -> Result<WriteResult<Self::Output>>;
 }
 
-impl WriteCommand for RollbackLocks {
-    /// The first unprocessed key, if the round stopped early.
-    type Output = Option<Key>;
+/// A step, and the flashback that it belongs to.
+#[derive(Clone, Debug)]
+pub(super) struct StepCommand<T> {
+    pub(super) target: Target,
+    pub(super) step: T,
+}
 
-    const KIND: &'static str = "flashback_rollback";
+impl<T: Step> WriteCommand for StepCommand<T> {
+    type Output = T::Output;
+
+    const KIND: &'static str = T::KIND;
 
     fn context(&self) -> &Context {
         &self.target.ctx
     }
 
     fn keys(&self) -> Vec<&[u8]> {
-        self.locks.iter().map(|(key, _)| key.as_encoded()).collect()
+        self.step.keys()
+    }
+
+    fn write_bytes(&self) -> usize {
+        self.step.write_bytes()
     }
 
     fn flashback(&self) -> bool {
         true
     }
 
+    fn begins(&self) -> Option<TimeStamp> {
+        T::NEEDS_OLD_VERSION.then_some(self.target.version)
+    }
+
     fn process_write<S: Snapshot>(
         self,
         snapshot: S,
         ctx: &mut WriteContext<'_>,
-    ) -> Result<WriteResult<Option<Key>>> {
+    ) -> Result<WriteResult<T::Output>> {
         self.target.check_view(&snapshot)?;
-        let fill_cache = !self.target.ctx.get_not_fill_cache();
+        self.step.process(&self.target, snapshot, ctx)
+    }
+}
+
+/// Rolls back the locks of other transactions.
+#[derive(Clone, Debug)]
+pub(super) struct RollbackLocks {
+    pub(super) locks: Vec<(Key, LockValue)>,
+}
+
+impl Step for RollbackLocks {
+    /// The first unprocessed key, if the round stopped early.
+    type Output = Option<Key>;
+
+    const KIND: &'static str = "flashback_rollback";
+    const NEEDS_OLD_VERSION: bool = false;
+
+    fn keys(&self) -> Vec<&[u8]> {
+        self.locks.iter().map(|(key, _)| key.as_encoded()).collect()
+    }
+
+    fn process<S: Snapshot>(
+        self,
+        target: &Target,
+        snapshot: S,
+        ctx: &mut WriteContext<'_>,
+    ) -> Result<WriteResult<Option<Key>>> {
         let mut txn = MvccTxn::new(TimeStamp::zero());
         let mut stopped_at = None;
         for (key, found) in &self.locks {
@@ -62,7 +125,7 @@ impl WriteCommand for RollbackLocks {
             };
             for lock in locks {
                 txn.start_ts = lock.ts;
-                let mut reader = SnapshotReader::new(lock.ts, snapshot.clone(), fill_cache);
+                let mut reader = target.reader(lock.ts, snapshot.clone());
                 let still_there =
                     current_lock(&txn, &mut reader, key)?.is_some_and(|now| match now {
                         LockValue::Exclusive(now) => now.ts == lock.ts,
@@ -125,44 +188,28 @@ impl OldValue {
 /// Locks the first changed key; committing the lock restores its old value.
 #[derive(Clone, Debug)]
 pub(super) struct LockFirst {
-    pub(super) target: Target,
     pub(super) key: Key,
 }
 
-impl WriteCommand for LockFirst {
+impl Step for LockFirst {
     type Output = ();
 
     const KIND: &'static str = "flashback_lock";
-
-    fn context(&self) -> &Context {
-        &self.target.ctx
-    }
 
     fn keys(&self) -> Vec<&[u8]> {
         vec![self.key.as_encoded()]
     }
 
-    fn flashback(&self) -> bool {
-        true
-    }
-
-    fn begins(&self) -> Option<TimeStamp> {
-        Some(self.target.version)
-    }
-
-    fn process_write<S: Snapshot>(
+    fn process<S: Snapshot>(
         self,
+        target: &Target,
         snapshot: S,
         ctx: &mut WriteContext<'_>,
     ) -> Result<WriteResult<()>> {
-        self.target.check_view(&snapshot)?;
-        let Target {
-            version, start_ts, ..
-        } = self.target;
-        let fill_cache = !self.target.ctx.get_not_fill_cache();
+        let start_ts = target.start_ts;
         let mut txn = MvccTxn::new(start_ts);
-        let mut own = SnapshotReader::new(start_ts, snapshot.clone(), fill_cache);
-        let mut reader = SnapshotReader::new(version, snapshot, fill_cache);
+        let mut own = target.reader(start_ts, snapshot.clone());
+        let mut reader = target.reader(target.version, snapshot);
         let record = own.get_txn_commit_record(&self.key)?.status();
         ctx.statistics.add(&own.take_statistics());
         match reader.load_lock(&self.key)? {
@@ -172,7 +219,7 @@ impl WriteCommand for LockFirst {
             // A late copy of a request: the flashback is complete, or was rolled back by another
             // one.
             None if record.is_some_and(|(_, kind)| kind != WriteType::Rollback) => {}
-            None if record.is_some() => return Err(self.target.not_prepared()),
+            None if record.is_some() => return Err(target.not_prepared()),
             None => {
                 let old = OldValue::read(&mut reader, &self.key)?;
                 let (is_put, short_value) = old.copy(&mut txn, &self.key);
@@ -197,22 +244,17 @@ impl WriteCommand for LockFirst {
 /// Rewrites changed keys with their old values.
 #[derive(Clone, Debug)]
 pub(super) struct RewriteKeys {
-    pub(super) target: Target,
     /// The first changed key, whose lock shows that the flashback is still in progress.
     pub(super) first: Key,
     pub(super) keys: Vec<Key>,
     pub(super) commit_ts: TimeStamp,
 }
 
-impl WriteCommand for RewriteKeys {
+impl Step for RewriteKeys {
     /// The first unprocessed key, if the round stopped early.
     type Output = Option<Key>;
 
     const KIND: &'static str = "flashback_rewrite";
-
-    fn context(&self) -> &Context {
-        &self.target.ctx
-    }
 
     fn keys(&self) -> Vec<&[u8]> {
         let keys = self.keys.iter().chain([&self.first]);
@@ -220,37 +262,22 @@ impl WriteCommand for RewriteKeys {
     }
 
     fn write_bytes(&self) -> usize {
-        WRITE_SIZE_MAX
-            + self
-                .keys
-                .iter()
-                .map(|key| key.as_encoded().len())
-                .sum::<usize>()
+        let key_bytes: usize = self.keys.iter().map(|key| key.as_encoded().len()).sum();
+        WRITE_SIZE_MAX + key_bytes
     }
 
-    fn flashback(&self) -> bool {
-        true
-    }
-
-    fn begins(&self) -> Option<TimeStamp> {
-        Some(self.target.version)
-    }
-
-    fn process_write<S: Snapshot>(
+    fn process<S: Snapshot>(
         self,
+        target: &Target,
         snapshot: S,
         ctx: &mut WriteContext<'_>,
     ) -> Result<WriteResult<Option<Key>>> {
-        self.target.check_view(&snapshot)?;
-        let Target {
-            version, start_ts, ..
-        } = self.target;
-        let fill_cache = !self.target.ctx.get_not_fill_cache();
-        let mut now = SnapshotReader::new(TimeStamp::max(), snapshot.clone(), fill_cache);
-        let mut old = SnapshotReader::new(version, snapshot, fill_cache);
+        let start_ts = target.start_ts;
+        let mut now = target.reader(TimeStamp::max(), snapshot.clone());
+        let mut old = target.reader(target.version, snapshot);
         let first = now.load_lock(&self.first)?;
         if !first.is_some_and(|lock| is_lock_of(&lock, start_ts)) {
-            return Err(self.target.not_prepared());
+            return Err(target.not_prepared());
         }
         let mut txn = MvccTxn::new(start_ts);
         let mut stopped_at = None;
@@ -260,7 +287,7 @@ impl WriteCommand for RewriteKeys {
                 break;
             }
             let newest = now.get_write(key, TimeStamp::max())?;
-            if !newest.is_some_and(|(ts, _)| version < ts && ts < self.commit_ts) {
+            if !newest.is_some_and(|(ts, _)| target.version < ts && ts < self.commit_ts) {
                 continue;
             }
             let (is_put, short_value) = OldValue::read(&mut old, key)?.copy(&mut txn, key);
@@ -287,52 +314,34 @@ impl WriteCommand for RewriteKeys {
 /// lock is rolled back: change feeds have long passed `commit_ts`, and no commit may follow.
 #[derive(Clone, Debug)]
 pub(super) struct CommitFirst {
-    pub(super) target: Target,
     pub(super) key: Key,
     pub(super) commit_ts: TimeStamp,
 }
 
-impl WriteCommand for CommitFirst {
+impl Step for CommitFirst {
     type Output = ();
 
     const KIND: &'static str = "flashback_commit";
-
-    fn context(&self) -> &Context {
-        &self.target.ctx
-    }
 
     fn keys(&self) -> Vec<&[u8]> {
         vec![self.key.as_encoded()]
     }
 
-    fn flashback(&self) -> bool {
-        true
-    }
-
-    /// A key deleted after the version may have been garbage collected with its old value, and
-    /// would then look unchanged.
-    fn begins(&self) -> Option<TimeStamp> {
-        Some(self.target.version)
-    }
-
-    fn process_write<S: Snapshot>(
+    fn process<S: Snapshot>(
         self,
+        target: &Target,
         snapshot: S,
         ctx: &mut WriteContext<'_>,
     ) -> Result<WriteResult<()>> {
-        self.target.check_view(&snapshot)?;
-        let Target {
-            start_ts, ctx: env, ..
-        } = &self.target;
-        let fill_cache = !env.get_not_fill_cache();
+        let start_ts = target.start_ts;
 
-        let mut now = SnapshotReader::new(TimeStamp::max(), snapshot.clone(), fill_cache);
+        let mut now = target.reader(TimeStamp::max(), snapshot.clone());
         let newest = now.get_write(&self.key, TimeStamp::max())?;
         let is_written_later = newest.is_some_and(|(ts, _)| ts > self.commit_ts);
         ctx.statistics.add(&now.take_statistics());
 
-        let mut txn = MvccTxn::new(*start_ts);
-        let mut reader = SnapshotReader::new(*start_ts, snapshot, fill_cache);
+        let mut txn = MvccTxn::new(start_ts);
+        let mut reader = target.reader(start_ts, snapshot);
         let released = if is_written_later {
             rollback_unprotected(&mut txn, &mut reader, &self.key, ctx.concurrency_manager)
         } else {
