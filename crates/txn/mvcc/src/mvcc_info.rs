@@ -33,10 +33,12 @@ impl MvccInfo {
         if let Some(lock) = lock {
             info.set_lock(lock_to_proto(lock));
         }
-        let writes: Vec<_> = self.writes.into_iter().map(write_to_proto).collect();
-        info.set_writes(writes.into());
-        let values: Vec<_> = self.values.into_iter().map(value_to_proto).collect();
-        info.set_values(values.into());
+        for (commit_ts, write) in self.writes {
+            info.writes.push(write_to_proto(commit_ts, write));
+        }
+        for (start_ts, value) in self.values {
+            info.values.push(value_to_proto(start_ts, value));
+        }
         info
     }
 }
@@ -58,7 +60,7 @@ fn lock_to_proto(lock: Lock) -> kvrpcpb::MvccLock {
     out
 }
 
-fn write_to_proto((commit_ts, write): (TimeStamp, Write)) -> kvrpcpb::MvccWrite {
+fn write_to_proto(commit_ts: TimeStamp, write: Write) -> kvrpcpb::MvccWrite {
     let mut out = kvrpcpb::MvccWrite::default();
     out.set_field_type(match write.write_type {
         WriteType::Put => kvrpcpb::Op::Put,
@@ -80,7 +82,7 @@ fn write_to_proto((commit_ts, write): (TimeStamp, Write)) -> kvrpcpb::MvccWrite 
     out
 }
 
-fn value_to_proto((start_ts, value): (TimeStamp, Value)) -> kvrpcpb::MvccValue {
+fn value_to_proto(start_ts: TimeStamp, value: Value) -> kvrpcpb::MvccValue {
     let mut out = kvrpcpb::MvccValue::default();
     out.set_start_ts(start_ts.into_inner());
     out.set_value(value);
