@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api_version::ApiV1;
-use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use engine_traits::{KvEngine, WriteBatch, WriteOptions};
 use futures::future::Either;
@@ -19,16 +18,17 @@ use futures::{FutureExt, Stream, StreamExt as _};
 use kv::{
     Engine, LocalEngine, Modify, RegionSnapshot, SnapshotContext, Subscribed, WriteData, WriteEvent,
 };
-use kvproto_core::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, PrewriteRequest};
+use kvproto_core::kvrpcpb::{CommandPri, Context, PrewriteRequest};
 use lock_manager::NoDetector;
 use online_config::ReadableSize;
 use runtime::{Instant, Stepper, VirtualClock};
-use storage::{
-    Commit, Config, Error, Prewrite, RawGetCommand, RawScanRequest, ScanOptions, Storage,
-};
+use storage::{Config, Error, ScanOptions, Storage};
+use test_tools::requests;
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
-use crate::harness::{World, local_region, tracker};
+use crate::harness::{
+    Client as _, Response, TxnRequest as _, World, local_engine, local_region, new_storage, tracker,
+};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -128,8 +128,6 @@ struct Scene {
     writes_hang: Arc<AtomicBool>,
 }
 
-type Response = futures::future::BoxFuture<'static, storage::Result<Option<Vec<u8>>>>;
-
 impl Scene {
     /// A store whose read pool knows already what a read costs.
     fn new(seed: u64, config: &Config) -> Scene {
@@ -139,28 +137,14 @@ impl Scene {
         let writes_at_once: Arc<AtomicBool> = Arc::default();
         let writes_hang: Arc<AtomicBool> = Arc::default();
         let engine = SlowEngine {
-            inner: LocalEngine::new(
-                MemEngine::new(),
-                local_region(),
-                &runtime,
-                kv::Config::default(),
-                Arc::new(|reason: &str| panic!("the engine failed: {reason}")),
-            ),
+            inner: local_engine(MemEngine::new(), local_region(), &runtime),
             time: stepper.virtual_clock().clone(),
             served: served.clone(),
             writes_at_once: writes_at_once.clone(),
             writes_hang: writes_hang.clone(),
         };
         let pool = |name: &str| yatp::Builder::new(name).build_stepped_in_order(&stepper);
-        let storage = Storage::new(
-            engine,
-            NoDetector,
-            ConcurrencyManager::new(TimeStamp::zero()),
-            &runtime,
-            pool("read"),
-            pool("sched"),
-            config,
-        );
+        let storage = new_storage(engine, NoDetector, &runtime, pool, config);
         let scene = Scene {
             stepper,
             storage,
@@ -182,15 +166,16 @@ impl Scene {
         ctx
     }
 
-    fn get(&self, change: impl FnOnce(&mut Context)) -> Response {
-        let ctx = self.context(change);
-        self.storage
-            .raw_get(RawGetCommand::new(ctx, b"k".to_vec(), tracker()))
-            .boxed()
+    fn get(&self, change: impl FnOnce(&mut Context)) -> Response<Option<Vec<u8>>> {
+        self.storage.get_raw(self.context(change), b"k")
     }
 
-    /// Returns the error of a read that was rejected without waiting.
-    fn rejected(&self, mut response: Response) -> Option<Error> {
+    fn put(&self, key: &[u8], value: &[u8]) -> Response<()> {
+        self.storage.put_raw(self.context(|_| {}), key, value)
+    }
+
+    /// Returns the error of a request that was rejected without waiting.
+    fn rejected<T: std::fmt::Debug>(&self, mut response: Response<T>) -> Option<Error> {
         response.as_mut().now_or_never().map(Result::unwrap_err)
     }
 }
@@ -239,17 +224,7 @@ fn read_that_would_miss_its_deadline_is_rejected_immediately() {
 #[test]
 fn a_short_read_is_served_during_a_flood_of_long_scans() {
     let scene = Scene::new(1, &Config::default());
-    let scan = || {
-        let request = RawScanRequest {
-            limit: 10_000,
-            ..RawScanRequest::default()
-        };
-        let ctx = scene.context(|_| {});
-        let scan = scene
-            .storage
-            .raw_scan(ctx, String::new(), request, tracker());
-        scan.boxed()
-    };
+    let scan = || scene.storage.scan_raw(scene.context(|_| {}), 10_000);
     let scans: Vec<_> = (0..20).map(|_| scan()).collect();
     let get = scene.get(|ctx| ctx.set_max_execution_duration_ms(5));
     scene.stepper.block_on(get).unwrap();
@@ -288,21 +263,11 @@ fn bounds_change_while_requests_run() {
         ..Config::default()
     };
     let scene = Scene::new(1, &narrow);
-    let put = || {
-        let pair = (b"w".to_vec(), vec![b'v'; 1 << 20]);
-        let ctx = scene.context(|_| {});
-        let write = scene
-            .storage
-            .raw_put(ctx, String::new(), pair, 0, tracker());
-        write.boxed()
-    };
-    let rejected = |mut response: futures::future::BoxFuture<'static, storage::Result<()>>| {
-        response.as_mut().now_or_never().map(Result::unwrap_err)
-    };
+    let put = || scene.put(b"w", &vec![b'v'; 1 << 20]);
     let (read, written) = (scene.get(|_| {}), put());
     let next = scene.rejected(scene.get(|_| {}));
     assert!(matches!(next, Some(Error::SchedTooBusy)), "{next:?}");
-    let next = rejected(put());
+    let next = scene.rejected(put());
     assert!(matches!(next, Some(Error::SchedTooBusy)), "{next:?}");
 
     // Raise all limits: in-flight requests continue, and more are admitted.
@@ -315,7 +280,7 @@ fn bounds_change_while_requests_run() {
         memory_quota: ReadableSize::mb(2),
         ..Config::default()
     });
-    let next = rejected(put());
+    let next = scene.rejected(put());
     assert!(
         matches!(
             next,
@@ -338,11 +303,7 @@ fn bounds_change_while_requests_run() {
 fn sizes_change_while_requests_run() {
     let scene = Scene::new(1, &Config::default());
     let put = |key: usize, value: usize| {
-        let pair = (vec![b'w'; key], vec![b'v'; value]);
-        let ctx = scene.context(|_| {});
-        let write = scene
-            .storage
-            .raw_put(ctx, String::new(), pair, 0, tracker());
+        let write = scene.put(&vec![b'w'; key], &vec![b'v'; value]);
         scene.stepper.block_on(write)
     };
     put(100, 4000).unwrap();
@@ -376,14 +337,7 @@ fn requests_in_progress_share_their_memory() {
     let scene = Scene::new(1, &config);
     let used = || scene.storage.memory_quota().used();
     assert_eq!(used(), 0);
-    let put = |len: usize| {
-        let pair = (b"k".to_vec(), vec![b'v'; len]);
-        let ctx = scene.context(|_| {});
-        scene
-            .storage
-            .raw_put(ctx, String::new(), pair, 0, tracker())
-            .boxed()
-    };
+    let put = |len: usize| scene.put(b"k", &vec![b'v'; len]);
     let first = put(50 << 10);
     assert!(used() > 50 << 10, "{}", used());
     let second = scene.stepper.block_on(put(20 << 10));
@@ -475,26 +429,8 @@ fn read_goodput_stays_high_at_twice_the_capacity() {
     }
 }
 
-fn prewrite(ctx: Context, key: &[u8], start_ts: u64) -> Prewrite {
-    let mut prewrite = PrewriteRequest::default();
-    prewrite.set_context(ctx);
-    prewrite.set_start_version(start_ts);
-    prewrite.set_lock_ttl(3000);
-    prewrite.set_primary_lock(key.to_vec());
-    let mut put = Mutation::default();
-    put.set_op(Op::Put);
-    put.set_key(key.to_vec());
-    prewrite.mut_mutations().push(put);
-    Prewrite::try_from(prewrite).unwrap()
-}
-
-fn commit(ctx: Context, key: Vec<u8>, start_ts: u64) -> Commit {
-    let mut commit = CommitRequest::default();
-    commit.set_context(ctx);
-    commit.set_start_version(start_ts);
-    commit.set_commit_version(start_ts + 1);
-    commit.mut_keys().push(key);
-    Commit::try_from(commit).unwrap()
+fn prewrite(key: &[u8], start_ts: u64) -> PrewriteRequest {
+    requests::prewrite([requests::put(key, "")], start_ts)
 }
 
 #[test]
@@ -507,8 +443,7 @@ fn prewrite_that_would_wait_half_its_deadline_is_rejected() {
     });
     let mut begin = |ms| {
         last += 2;
-        let prewrite = prewrite(within(ms), &u64::to_be_bytes(last), last);
-        storage.sched_txn_command(prewrite, tracker()).boxed()
+        storage.send(within(ms), prewrite(&u64::to_be_bytes(last), last))
     };
     // The command needs its whole deadline, but an idle pool admits every request.
     scene.stepper.block_on(begin(2)).unwrap();
@@ -520,8 +455,7 @@ fn prewrite_that_would_wait_half_its_deadline_is_rejected() {
     }
     let in_time = begin(41);
     // A commit is not rejected, and does not wait for the others.
-    let commit = commit(within(5), u64::to_be_bytes(2).to_vec(), 2);
-    let end = storage.sched_txn_command(commit, tracker());
+    let end = storage.send(within(5), requests::commit([u64::to_be_bytes(2)], 2, 3));
     scene.stepper.block_on(end).unwrap();
     let all = futures::future::try_join_all(waiting.into_iter().chain([in_time]));
     scene.stepper.block_on(all).unwrap();
@@ -552,14 +486,13 @@ fn transactions(seed: u64, times: f64) -> f64 {
             let key = begun.to_be_bytes().to_vec();
             clients.push(async move {
                 let requested_at = clock.now();
-                let prewrite = prewrite(ctx.clone(), &key, start_ts);
-                let done = storage.sched_txn_command(prewrite, tracker()).await;
+                let done = storage.send(ctx.clone(), prewrite(&key, start_ts)).await;
                 if done.is_err() || clock.now() - requested_at > CLIENT_TIMEOUT {
                     return;
                 }
                 let requested_at = clock.now();
-                let commit = commit(ctx, key, start_ts);
-                let done = storage.sched_txn_command(commit, tracker()).await;
+                let commit = requests::commit([key], start_ts, start_ts + 1);
+                let done = storage.send(ctx, commit).await;
                 if done.is_ok() && clock.now() - requested_at <= CLIENT_TIMEOUT {
                     committed.fetch_add(1, Ordering::Relaxed);
                 }
@@ -594,10 +527,7 @@ fn a_command_does_not_wait_for_a_latch_past_its_deadline() {
     let scene = Scene::new(1, &Config::default());
     let put = |within_ms| {
         let ctx = scene.context(|ctx| ctx.set_max_execution_duration_ms(within_ms));
-        let pair = (b"k".to_vec(), b"v".to_vec());
-        let put = scene
-            .storage
-            .raw_put(ctx, String::new(), pair, 0, tracker());
+        let put = scene.storage.put_raw(ctx, b"k", b"v");
         scene.stepper.runtime().spawner.spawn(put)
     };
     scene.writes_hang.store(true, Ordering::Relaxed);
@@ -623,7 +553,7 @@ fn only_others_on_its_keys_make_a_command_wait_for_latches() {
             .zip(keys)
             .map(|(start_ts, key)| {
                 let (tracker, ctx) = (tracker(), scene.context(|_| {}));
-                let command = prewrite(ctx, key, start_ts);
+                let command = prewrite(key, start_ts).into_command(ctx).unwrap();
                 (storage.sched_txn_command(command, tracker.clone()), tracker)
             })
             .collect();
@@ -695,13 +625,7 @@ fn a_scan_stops_between_turns_when_its_deadline_has_passed() {
     let scan = |ms| {
         let mut ctx = world.context();
         ctx.set_max_execution_duration_ms(ms);
-        let request = RawScanRequest {
-            limit: usize::MAX,
-            ..RawScanRequest::default()
-        };
-        let scan = world
-            .storage
-            .raw_scan(ctx, String::new(), request, tracker());
+        let scan = world.storage.scan_raw(ctx, usize::MAX);
         let scan = world.stepper.runtime().spawner.spawn(scan);
         let mut turns = 0;
         while world.stepper.step() {

@@ -2,30 +2,23 @@
 
 use concurrency_manager::{LockGuard, MemoryLock};
 use futures::FutureExt as _;
-use kvproto_core::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
-use storage::{Config, Error, GetCommand, Prewrite, PrewriteResult, Result, ScanOptions};
+use kvproto_core::kvrpcpb::{Context, PrewriteRequest};
+use storage::{Config, Error, PrewriteResult, Result, ScanOptions};
+use test_tools::requests;
 use txn_types::{Key, Lock, LockType, TimeStamp};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, World, tracker};
 
 fn key(name: &str) -> Key {
     Key::from_raw(name.as_bytes())
 }
 
-fn request(world: &World, start: u64, one_pc: bool) -> PrewriteRequest {
-    let mut mutation = Mutation::default();
-    mutation.set_op(Op::Put);
-    mutation.set_key(b"k".to_vec());
-    mutation.set_value(b"v".to_vec());
-    let mut request = PrewriteRequest::default();
-    request.set_context(world.context());
-    request.set_primary_lock(b"k".to_vec());
-    request.set_start_version(start);
-    request.set_lock_ttl(3000);
-    request.set_use_async_commit(!one_pc);
-    request.set_try_one_pc(one_pc);
-    request.mut_mutations().push(mutation);
-    request
+fn request(start: u64, one_pc: bool) -> PrewriteRequest {
+    PrewriteRequest {
+        use_async_commit: !one_pc,
+        try_one_pc: one_pc,
+        ..requests::prewrite([requests::put("k", "v")], start)
+    }
 }
 
 fn publish(world: &World, name: &str, lock_type: LockType, one_pc: bool) -> LockGuard {
@@ -39,8 +32,7 @@ fn publish(world: &World, name: &str, lock_type: LockType, one_pc: bool) -> Lock
 }
 
 fn get(world: &World, ctx: Context, ts: TimeStamp) -> Result<bool> {
-    let command = GetCommand::new(ctx, key("k"), ts, tracker());
-    let read = world.storage.get(command);
+    let read = world.storage.get_at(ctx, b"k", ts.into_inner());
     world.run(read).map(|found| found.is_some())
 }
 
@@ -53,11 +45,10 @@ fn trap_1_read_before_publish_race() {
     let mut outcomes = [0; 3];
     for seed in 0..300 {
         let world = World::new(seed);
-        let command = Prewrite::try_from(request(&world, 10, seed % 2 == 0)).unwrap();
         let keys = vec![key("k")];
         let ctx = world.context();
         // Both are begun before either makes a step.
-        let prewrite = world.storage.sched_txn_command(command, tracker());
+        let prewrite = world.send(request(10, seed % 2 == 0));
         let read = world
             .storage
             .batch_get(ctx, keys, 60.into(), false, tracker());
@@ -178,10 +169,7 @@ fn memory_locks_are_released_when_a_prewrite_succeeds_or_fails() {
             ..Config::default()
         };
         let world = World::over(engine_mem::MemEngine::new(), 1, &config);
-        let run = |start| {
-            let command = Prewrite::try_from(request(&world, start, false)).unwrap();
-            world.run(world.storage.sched_txn_command(command, tracker()))
-        };
+        let run = |start| world.execute(request(start, false));
         assert_eq!(run(10).unwrap().min_commit_ts, 11.into());
         world.stepper.run_until_stalled();
         let cm = world.storage.concurrency_manager();
@@ -257,8 +245,7 @@ fn no_commit_is_acknowledged_before_it_is_durable() {
     };
     for one_pc in [false, true] {
         let world = World::over(engine_mem::MemEngine::new(), 1, &config);
-        let command = Prewrite::try_from(request(&world, 10, one_pc)).unwrap();
-        let mut response = Box::pin(world.storage.sched_txn_command(command, tracker()));
+        let mut response = world.send(request(10, one_pc));
         assert!((&mut response).now_or_never().is_none());
         world.run(response).unwrap();
     }

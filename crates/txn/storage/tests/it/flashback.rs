@@ -18,19 +18,14 @@ use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::{Either, ready, select};
 use kv::LocalEngine;
-use kvproto_core::kvrpcpb::{
-    self, CommitRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
-};
+use kvproto_core::kvrpcpb::{self, Mutation, Op, PrewriteRequest};
 use lock_manager::Detector;
 use runtime::Rng;
-use storage::{
-    AcquirePessimisticLock, Commit, Error, Flashback, PrepareFlashback, Prewrite, ScanOptions,
-    Storage,
-};
-use test_tools::tier;
+use storage::{Error, ScanOptions, Storage};
+use test_tools::{requests, tier};
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, FlashbackTxn, World, tracker};
 
 const KEYS: u64 = 40;
 const SEEDS: u64 = 60;
@@ -51,6 +46,15 @@ struct Outside {
 }
 
 impl Outside {
+    fn new() -> Self {
+        Outside {
+            next_ts: AtomicU64::new(10),
+            prepared: AtomicBool::new(false),
+            commit_ts: AtomicU64::new(0),
+            done: AtomicBool::new(false),
+        }
+    }
+
     fn ts(&self) -> u64 {
         self.next_ts.fetch_add(1, Ordering::SeqCst) + 1
     }
@@ -90,45 +94,26 @@ async fn write(
 ) -> Result<(), Error> {
     let start = outside.ts();
     if rng.chance(1, 8) {
-        let mut mutation = mutation(rng, start);
-        mutation.set_op(Op::PessimisticLock);
-        mutation.clear_value();
-        let mut req = PessimisticLockRequest::default();
-        req.set_context(ctx.clone());
-        req.set_start_version(start);
-        req.set_for_update_ts(start);
-        req.set_primary_lock(mutation.get_key().to_vec());
+        let mut req = requests::pessimistic_lock([mutation(rng, start).key], start, start);
+        req.set_lock_ttl(0);
         req.set_wait_timeout(-1);
-        req.mut_mutations().push(mutation);
-        let command = AcquirePessimisticLock::try_from(req)?;
-        return storage
-            .sched_txn_command(command, tracker())
-            .await
-            .map(drop);
+        return storage.send(ctx.clone(), req).await.map(drop);
     }
     let mutation = mutation(rng, start);
-    let mut req = PrewriteRequest::default();
-    req.set_context(ctx.clone());
-    req.set_start_version(start);
-    req.set_primary_lock(mutation.get_key().to_vec());
-    req.set_try_one_pc(rng.chance(1, 4));
-    req.set_use_async_commit(req.get_try_one_pc());
-    req.mut_mutations().push(mutation);
-    let keys = vec![req.get_primary_lock().to_vec()];
-    let one_pc = req.get_try_one_pc();
-    let prewritten = storage
-        .sched_txn_command(Prewrite::try_from(req)?, tracker())
-        .await?;
+    let key = mutation.key.clone();
+    let one_pc = rng.chance(1, 4);
+    let req = PrewriteRequest {
+        lock_ttl: 0,
+        try_one_pc: one_pc,
+        use_async_commit: one_pc,
+        ..requests::prewrite([mutation], start)
+    };
+    let prewritten = storage.send(ctx.clone(), req).await?;
     if one_pc || !prewritten.locks.is_empty() || rng.chance(1, 6) {
         return Ok(());
     }
-    let mut req = CommitRequest::default();
-    req.set_context(ctx.clone());
-    req.set_start_version(start);
-    req.set_commit_version(outside.ts());
-    req.set_keys(keys.into());
-    let commit = storage.sched_txn_command(Commit::try_from(req)?, tracker());
-    commit.await.map(drop)
+    let commit = requests::commit([key], start, outside.ts());
+    storage.send(ctx.clone(), commit).await.map(drop)
 }
 
 /// Writes without end, and looks that nothing is acknowledged during a flashback.
@@ -201,23 +186,18 @@ async fn timeout_after(mut polls: u64) {
 /// The flashback client. It resumes after its last response, and sometimes times out.
 async fn set_back(
     storage: Store,
-    requests: (
-        kvrpcpb::PrepareFlashbackToVersionRequest,
-        kvrpcpb::FlashbackToVersionRequest,
-    ),
+    ctx: kvrpcpb::Context,
+    txn: FlashbackTxn,
     rng: Rng,
     outside: Arc<Outside>,
 ) {
-    let (prepare, mut flashback) = requests;
     while !outside.done.load(Ordering::SeqCst) {
         let prepared = outside.prepared.load(Ordering::SeqCst);
         let running = if prepared {
-            flashback.set_commit_ts(outside.commit_ts.load(Ordering::SeqCst));
-            let command = Flashback::try_from(flashback.clone()).unwrap();
-            Either::Left(storage.sched_txn_command(command, tracker()))
+            let commit_ts = outside.commit_ts.load(Ordering::SeqCst);
+            storage.send(ctx.clone(), txn.flashback_request(commit_ts))
         } else {
-            let command = PrepareFlashback::try_from(prepare.clone()).unwrap();
-            Either::Right(storage.sched_txn_command(command, tracker()))
+            storage.send(ctx.clone(), txn.prepare_request())
         };
         let polls = if rng.chance(1, 2) {
             rng.below(60)
@@ -225,7 +205,7 @@ async fn set_back(
             u64::MAX
         };
         let waits = Box::pin(timeout_after(polls));
-        let Either::Left((response, _)) = select(Box::pin(running), waits).await else {
+        let Either::Left((response, _)) = select(running, waits).await else {
             continue;
         };
         match response {
@@ -246,12 +226,7 @@ async fn set_back(
 
 fn run(seed: u64) {
     let rng = Rng::from_seed(seed);
-    let outside = Arc::new(Outside {
-        next_ts: AtomicU64::new(10),
-        prepared: AtomicBool::new(false),
-        commit_ts: AtomicU64::new(0),
-        done: AtomicBool::new(false),
-    });
+    let outside = Arc::new(Outside::new());
     let mut world = World::new(seed);
     // The earlier writes, and the state after each of them.
     let mut history = BTreeMap::new();
@@ -269,11 +244,12 @@ fn run(seed: u64) {
     let Some(&version) = versions.get(rng.below(versions.len().max(1) as u64) as usize) else {
         return;
     };
-    let at = (outside.ts(), version);
+    let start_ts = outside.ts();
+    let txn = FlashbackTxn { start_ts, version };
 
     let mut kills = rng.below(4);
     loop {
-        begin(&world, &rng, at, &outside, &history);
+        begin(&world, &rng, txn, &outside, &history);
         let steps = if kills == 0 {
             STEPS_MAX
         } else {
@@ -299,13 +275,13 @@ fn run(seed: u64) {
         outside.done.load(Ordering::SeqCst),
         "seed {seed}: it comes to no end"
     );
-    check_end(&world, seed, at, &outside, &history);
+    check_end(&world, seed, txn, &outside, &history);
 }
 
 fn begin(
     world: &World,
     rng: &Rng,
-    at: (u64, u64),
+    txn: FlashbackTxn,
     outside: &Arc<Outside>,
     history: &Arc<BTreeMap<u64, State>>,
 ) {
@@ -318,8 +294,8 @@ fn begin(
             outside.clone(),
         )));
     }
-    let requests = (world.prepare_request(at), world.flashback_request(at, 0));
-    drop(world.start(set_back(storage(), requests, rng.fork(), outside.clone())));
+    let client = set_back(storage(), world.context(), txn, rng.fork(), outside.clone());
+    drop(world.start(client));
     let (history, outside) = (history.clone(), outside.clone());
     drop(world.start(reader(
         storage(),
@@ -333,15 +309,16 @@ fn begin(
 fn check_end(
     world: &World,
     seed: u64,
-    (start, version): (u64, u64),
+    txn: FlashbackTxn,
     outside: &Outside,
     history: &BTreeMap<u64, State>,
 ) {
+    let FlashbackTxn { start_ts, version } = txn;
     let (storage, ctx) = (&world.storage, world.context());
     assert_eq!(start_ts_of(storage), 0, "seed {seed}");
     let commit = outside.commit_ts.load(Ordering::SeqCst);
     // Locks of writers that started after the flashback do not matter here.
-    let locks = storage.scan_lock(ctx.clone(), start.into(), None, None, 0, tracker());
+    let locks = storage.locks_up_to(ctx.clone(), start_ts);
     assert_eq!(world.run(locks).unwrap(), [], "seed {seed}");
     assert_eq!(
         world.run(state(storage, &ctx, commit)).as_ref(),
@@ -362,20 +339,26 @@ fn interrupted_flashback_completes_correctly() {
 }
 
 /// Runs the flashback to completion, preparing again whenever the region is not prepared.
-fn set_back_at_last(world: &World, at: (u64, u64), commit: u64) -> Result<(), Error> {
+fn set_back_at_last(world: &World, txn: FlashbackTxn, commit: u64) -> Result<(), Error> {
     let mut ended = Ok(());
     for _ in 0..10 {
-        let command = PrepareFlashback::try_from(world.prepare_request(at)).unwrap();
-        ended = world.run(world.storage.sched_txn_command(command, tracker()));
+        ended = world.execute(txn.prepare_request());
         if ended.is_ok() {
-            let command = Flashback::try_from(world.flashback_request(at, commit)).unwrap();
-            ended = world.run(world.storage.sched_txn_command(command, tracker()));
+            ended = world.execute(txn.flashback_request(commit));
         }
         if !matches!(&ended, Err(error) if is_not_prepared(error)) {
             break;
         }
     }
     ended
+}
+
+fn one_pc_at_90() -> PrewriteRequest {
+    PrewriteRequest {
+        lock_ttl: 0,
+        try_one_pc: true,
+        ..requests::prewrite([requests::put("k", "")], 90)
+    }
 }
 
 /// A store commits at one above its newest known timestamp, which PD could allocate next.
@@ -391,28 +374,19 @@ fn flashback_commits_above_server_chosen_commit_timestamps() {
     let cm = world.storage.concurrency_manager();
     cm.set_limit_source(Arc::new(ask));
     cm.update_max_ts(100.into(), "test").unwrap();
-    let mut mutation = Mutation::default();
-    mutation.set_key(b"k".to_vec());
-    let mut req = PrewriteRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(90);
-    req.set_primary_lock(b"k".to_vec());
-    req.set_use_async_commit(true);
-    req.set_try_one_pc(true);
-    req.mut_mutations().push(mutation);
-    let command = Prewrite::try_from(req).unwrap();
-    let written = world.run(world.storage.sched_txn_command(command, tracker()));
+    let written = world.execute(PrewriteRequest {
+        use_async_commit: true,
+        ..one_pc_at_90()
+    });
     let committed = written.unwrap().one_pc_commit_ts;
     assert_eq!(committed, 101.into());
 
-    let at = (95, 80);
-    let prepare = PrepareFlashback::try_from(world.prepare_request(at)).unwrap();
-    let prepared = world.run(world.storage.sched_txn_command(prepare, tracker()));
-    prepared.unwrap();
-    let flashback = |commit: u64| {
-        let command = Flashback::try_from(world.flashback_request(at, commit)).unwrap();
-        world.run(world.storage.sched_txn_command(command, tracker()))
+    let txn = FlashbackTxn {
+        start_ts: 95,
+        version: 80,
     };
+    world.execute(txn.prepare_request()).unwrap();
+    let flashback = |commit: u64| world.execute(txn.flashback_request(commit));
     let rejected = flashback(committed.into_inner()).unwrap_err().to_string();
     assert!(
         rejected.contains("has committed at commit_ts 101"),
@@ -435,22 +409,15 @@ fn write_that_waits_through_a_whole_flashback_is_rejected() {
     manager.update_max_ts(100.into(), "test").unwrap();
     manager.set_limit_source(Arc::new(|| ready(None).boxed()));
 
-    let mut request = PrewriteRequest::default();
-    request.set_context(world.context());
-    request.set_start_version(90);
-    request.set_primary_lock(b"k".to_vec());
-    request.set_try_one_pc(true);
-    request
-        .mut_mutations()
-        .push_default()
-        .set_key(b"k".to_vec());
-
-    let prewrite = Prewrite::try_from(request).unwrap();
-    let prewrite = world.start(world.storage.sched_txn_command(prewrite, tracker()));
+    let prewrite = world.start(world.send(one_pc_at_90()));
     world.stepper.run_until_stalled();
 
     tso_view.observe(120.into());
-    set_back_at_last(&world, (110, 80), 120).unwrap();
+    let txn = FlashbackTxn {
+        start_ts: 110,
+        version: 80,
+    };
+    set_back_at_last(&world, txn, 120).unwrap();
 
     let prewritten = world.run(prewrite);
     let restored = world.run(state(&world.storage, &world.context(), 120));
@@ -462,12 +429,7 @@ fn write_that_waits_through_a_whole_flashback_is_rejected() {
 fn a_late_copy_of_an_older_flashback_does_not_disturb_the_next() {
     for seed in 0..tier::sample(SEEDS / 3, SEEDS) {
         let rng = Rng::from_seed(seed);
-        let outside = Outside {
-            next_ts: AtomicU64::new(10),
-            prepared: AtomicBool::new(false),
-            commit_ts: AtomicU64::new(0),
-            done: AtomicBool::new(false),
-        };
+        let outside = Outside::new();
         let world = World::new(seed);
         let write_some = || {
             for _ in 0..10 {
@@ -479,13 +441,15 @@ fn a_late_copy_of_an_older_flashback_does_not_disturb_the_next() {
         write_some();
         let version = outside.ts();
         write_some();
-        let request = world.prepare_request((outside.ts(), version));
-        let late = PrepareFlashback::try_from(request).unwrap();
-        let late = world.start(world.storage.sched_txn_command(late, tracker()));
+        let new_flashback = || FlashbackTxn {
+            start_ts: outside.ts(),
+            version,
+        };
+        let late = world.start(world.send(new_flashback().prepare_request()));
         for _ in 0..rng.below(60) {
             world.stepper.step();
         }
-        let next = (outside.ts(), version);
+        let next = new_flashback();
         let ended = set_back_at_last(&world, next, outside.ts());
         assert!(ended.is_ok(), "seed {seed}: {ended:?}");
         drop(world.run(late));

@@ -9,16 +9,36 @@ use std::time::Duration;
 use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Backlog, Cf, CfPressure, KvEngine, WritePressure, WriteStall};
-use futures::future::{BoxFuture, FutureExt as _, join_all};
-use storage::{BatchRollback, Config, Error, FlowControlConfig, PessimisticRollback, ResolveLock};
+use futures::future::{FutureExt as _, join_all};
+use storage::{Config, Error, FlowControlConfig};
+use test_tools::requests;
 
-use crate::harness::{World, tracker};
+use crate::harness::{ALL_KEYS, Client as _, Response, World};
 
 const MS: Duration = Duration::from_millis(1);
 const KIB: usize = 1024;
 
 /// The number of L0 files at which the engine of a [`Scene`] stalls writes.
 const LEVEL0_STALL_FILES: u64 = 32;
+
+/// Returns the metrics of an engine that has `backlog` in every column family.
+fn pressure(backlog: Backlog, mem_table_bytes: u64) -> WritePressure {
+    let limit = Backlog {
+        immutable_mem_tables: 4,
+        level0_files: LEVEL0_STALL_FILES,
+        pending_compaction_bytes: 3 << 39,
+    };
+
+    WritePressure {
+        cfs: Cf::DATA.map(|cf| CfPressure {
+            cf,
+            backlog,
+            limit,
+            mem_table_bytes,
+        }),
+        held_back: WriteStall::Free,
+    }
+}
 
 /// A store whose engine has the backlog that the test says.
 struct Scene {
@@ -34,69 +54,37 @@ impl Scene {
             level0_files: Arc::default(),
             pending: Arc::default(),
         };
-        let backlog = (scene.level0_files.clone(), scene.pending.clone());
+        let level0_files = scene.level0_files.clone();
+        let pending = scene.pending.clone();
         let watch = scene.world.storage.flow_control().clone();
         let watch = watch.watch(move || {
-            let of = |cf| CfPressure {
-                cf,
-                backlog: Backlog {
-                    immutable_mem_tables: 0,
-                    level0_files: backlog.0.load(Ordering::Relaxed),
-                    pending_compaction_bytes: backlog.1.load(Ordering::Relaxed),
-                },
-                limit: Backlog {
-                    immutable_mem_tables: 4,
-                    level0_files: LEVEL0_STALL_FILES,
-                    pending_compaction_bytes: 3 << 39,
-                },
-                mem_table_bytes: 32 << 20,
+            let backlog = Backlog {
+                immutable_mem_tables: 0,
+                level0_files: level0_files.load(Ordering::Relaxed),
+                pending_compaction_bytes: pending.load(Ordering::Relaxed),
             };
-            Some(WritePressure {
-                cfs: Cf::DATA.map(of),
-                held_back: WriteStall::Free,
-            })
+            Some(pressure(backlog, 32 << 20))
         });
         drop(scene.world.stepper.runtime().spawner.spawn(watch));
         scene.world.stepper.run_until_stalled();
         scene
     }
 
-    fn put(&self, bytes: usize, within_ms: u64) -> BoxFuture<'static, storage::Result<()>> {
+    fn put(&self, bytes: usize, within_ms: u64) -> Response<()> {
         let mut ctx = self.world.context();
         ctx.set_max_execution_duration_ms(within_ms);
-        let pair = (b"k".to_vec(), vec![b'v'; bytes]);
-        let put = self
-            .world
-            .storage
-            .raw_put(ctx, String::new(), pair, 0, tracker());
-        put.boxed()
+        self.world.storage.put_raw(ctx, b"k", &vec![b'v'; bytes])
     }
 
     fn rollback(&self) -> storage::Result<()> {
-        let mut request = kvproto_core::kvrpcpb::BatchRollbackRequest::default();
-        request.set_context(self.world.context());
-        request.set_start_version(7);
-        request.mut_keys().push(b"k".to_vec());
-        let command = BatchRollback::try_from(request)?;
-        let rolled_back = self.world.storage.sched_txn_command(command, tracker());
-        self.world.run(rolled_back)
+        self.world.execute(requests::rollback(["k"], 7))
     }
 
     /// The two commands that take the locks of a transaction from a whole region.
     fn end_in_region(&self) -> storage::Result<()> {
-        let mut request = kvproto_core::kvrpcpb::ResolveLockRequest::default();
-        request.set_context(self.world.context());
-        request.set_start_version(7);
-        let command = ResolveLock::try_from(request)?;
-        let resolved = self.world.storage.sched_txn_command(command, tracker());
-        self.world.run(resolved)?;
-        let mut request = kvproto_core::kvrpcpb::PessimisticRollbackRequest::default();
-        request.set_context(self.world.context());
-        request.set_start_version(7);
-        request.set_for_update_ts(8);
-        let command = PessimisticRollback::try_from(request)?;
-        let taken_back = self.world.storage.sched_txn_command(command, tracker());
-        self.world.run(taken_back)
+        self.world.execute(requests::resolve_lock(7, 0))?;
+        self.world
+            .execute(requests::pessimistic_rollback(ALL_KEYS, 7, 8))
     }
 
     fn advance(&self, time: Duration) {
@@ -155,12 +143,11 @@ fn writers_wait_their_turn_while_the_engine_is_behind() {
 fn write_that_would_wait_too_long_is_rejected_with_a_backoff() {
     let scene = Scene::congested(&Config::default(), 32);
     let waiting: Vec<_> = (0..8).map(|_| scene.put(256 * KIB, 0)).collect();
-    let rejected =
-        |mut put: BoxFuture<'static, storage::Result<()>>| match put.as_mut().now_or_never() {
-            Some(Err(Error::FlowControl { backoff, .. })) => Some(backoff.as_millis()),
-            None => None,
-            other => panic!("{other:?}"),
-        };
+    let rejected = |mut put: Response<()>| match put.as_mut().now_or_never() {
+        Some(Err(Error::FlowControl { backoff, .. })) => Some(backoff.as_millis()),
+        None => None,
+        other => panic!("{other:?}"),
+    };
     // 2 MiB less the burst are queued before it. With a deadline before its turn, it reserves
     // nothing.
     let hint = rejected(scene.put(KIB, 1500)).unwrap();
@@ -256,20 +243,7 @@ fn idle_store_is_not_sampled() {
     let (watch, counted) = (world.storage.flow_control().clone(), looks.clone());
     let watch = watch.watch(move || {
         counted.fetch_add(1, Ordering::Relaxed);
-        let of = |cf| CfPressure {
-            cf,
-            backlog: Backlog::default(),
-            limit: Backlog {
-                immutable_mem_tables: 4,
-                level0_files: 32,
-                pending_compaction_bytes: 3 << 39,
-            },
-            mem_table_bytes: 1,
-        };
-        Some(WritePressure {
-            cfs: Cf::DATA.map(of),
-            held_back: WriteStall::Free,
-        })
+        Some(pressure(Backlog::default(), 1))
     });
     drop(world.stepper.runtime().spawner.spawn(watch));
     let hours = || {
@@ -280,11 +254,7 @@ fn idle_store_is_not_sampled() {
     };
     hours();
     assert_eq!(looks.swap(0, Ordering::Relaxed), 1);
-    let pair = (b"k".to_vec(), b"v".to_vec());
-    let put = world
-        .storage
-        .raw_put(world.context(), String::new(), pair, 0, tracker());
-    world.run(put).unwrap();
+    world.put_raw(b"k", b"v");
     hours();
     let looked = looks.load(Ordering::Relaxed);
     assert!((1..=2).contains(&looked), "{looked}");
@@ -313,7 +283,7 @@ fn flood(flow_control: FlowControlConfig) -> Flood {
         flow_control,
         ..Config::default()
     });
-    let mut in_flight: Vec<(u64, BoxFuture<'static, storage::Result<()>>)> = Vec::new();
+    let mut in_flight: Vec<(u64, Response<()>)> = Vec::new();
     let mut latencies_ms = Vec::new();
     let mut level0_bytes = 0;
     let mut stalled_ms = 0;
@@ -395,18 +365,10 @@ fn writes_are_throttled_before_rocksdb_stalls() {
     let watched = engine.clone();
     drop(world.start(flow_control.clone().watch(move || watched.write_pressure())));
 
-    let put = || {
-        let pair = (b"k".to_vec(), b"v".to_vec());
-        let put = world
-            .storage
-            .raw_put(world.context(), String::new(), pair, 0, tracker());
-        world.run(put).unwrap();
-    };
-
     for files in 1..=config.flow_control.l0_files_threshold {
         assert_eq!(flow_control.rate(), None, "before file {files}");
 
-        put();
+        world.put_raw(b"k", b"v");
         engine.flush(&[Cf::Default]).unwrap();
 
         let pressure = engine.write_pressure().unwrap();
@@ -414,7 +376,7 @@ fn writes_are_throttled_before_rocksdb_stalls() {
         assert_eq!(level0_files.into_iter().max(), Some(files));
 
         // Flow control samples the engine within 100 ms of a write.
-        put();
+        world.put_raw(b"k", b"v");
         world.stepper.run_until_stalled();
         world.stepper.advance(200 * MS);
         world.stepper.run_until_stalled();

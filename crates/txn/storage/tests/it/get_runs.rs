@@ -1,102 +1,18 @@
 //! Runs of gets: each get behaves like a single get, whatever else is in its run.
 
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-
 use kvproto_core::kvrpcpb;
-use parking_lot::Mutex;
 use proptest::prelude::*;
-use storage::{GetCommand, RawGetCommand, Readiness, Result, RunConsumer};
+use storage::{GetCommand, RawGetCommand};
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{World, tracker};
-
-/// Collects results, up to its capacity.
-struct Results<T>(Arc<Mutex<Taken<T>>>);
-
-struct Taken<T> {
-    results: Vec<Result<T>>,
-    capacity: usize,
-    gone: bool,
-    dropped: bool,
-    waker: Option<Waker>,
-}
-
-impl<T> Results<T> {
-    fn with_capacity(capacity: usize) -> Self {
-        Results(Arc::new(Mutex::new(Taken {
-            results: Vec::new(),
-            capacity,
-            gone: false,
-            dropped: false,
-            waker: None,
-        })))
-    }
-
-    fn change(&self, change: impl FnOnce(&mut Taken<T>)) {
-        let mut taken = self.0.lock();
-        change(&mut taken);
-        if let Some(waker) = taken.waker.take() {
-            waker.wake();
-        }
-    }
-
-    fn consumer(&self) -> Consumer<T> {
-        Consumer(Results(self.0.clone()))
-    }
-}
-
-struct Consumer<T>(Results<T>);
-
-impl<T: Send + 'static> RunConsumer<T> for Consumer<T> {
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Readiness> {
-        let mut taken = self.0.0.lock();
-        if taken.gone {
-            return Poll::Ready(Readiness::Gone);
-        }
-        if taken.results.len() < taken.capacity {
-            return Poll::Ready(Readiness::Free);
-        }
-        taken.waker = Some(cx.waker().clone());
-        Poll::Pending
-    }
-
-    fn consume(&mut self, result: Result<T>) {
-        self.0.0.lock().results.push(result);
-    }
-}
-
-impl<T> Drop for Consumer<T> {
-    fn drop(&mut self) {
-        self.0.0.lock().dropped = true;
-    }
-}
-
-fn raw_put(world: &World, key: &[u8], value: &[u8]) {
-    let pair = (key.to_vec(), value.to_vec());
-    let write = world
-        .storage
-        .raw_put(world.context(), String::new(), pair, 0, tracker());
-    world.run(write).unwrap();
-}
+use crate::harness::{Results, World, tracker};
 
 fn raw_get(world: &World, key: &[u8]) -> RawGetCommand {
-    RawGetCommand {
-        ctx: world.context(),
-        cf: String::new(),
-        key: key.to_vec(),
-        tracker: tracker(),
-    }
+    RawGetCommand::new(world.context(), key.to_vec(), tracker())
 }
 
 fn get(world: &World, key: &[u8], ts: u64) -> GetCommand {
-    GetCommand {
-        ctx: world.context(),
-        key: Key::from_raw(key),
-        ts: TimeStamp::from(ts),
-        need_commit_ts: false,
-        tracker: tracker(),
-    }
+    GetCommand::new(world.context(), Key::from_raw(key), ts.into(), tracker())
 }
 
 #[test]
@@ -118,12 +34,12 @@ fn all_gets_of_a_run_raise_max_ts_before_the_first_is_read() {
 #[test]
 fn while_a_run_waits_it_holds_no_snapshot() {
     let world = World::new(1);
-    raw_put(&world, b"k", b"old");
+    world.put_raw(b"k", b"old");
     let results = Results::with_capacity(1);
     let gets = vec![raw_get(&world, b"k"), raw_get(&world, b"k")];
     world.storage.raw_get_run(gets, results.consumer());
     world.stepper.run_until_stalled();
-    raw_put(&world, b"k", b"new");
+    world.put_raw(b"k", b"new");
     results.change(|taken| taken.capacity = 2);
     world.stepper.run_until_stalled();
     let taken = results.0.lock();
@@ -194,7 +110,7 @@ proptest! {
     ) {
         let world = World::new(1);
         for key in [0u8, 2, 4] {
-            raw_put(&world, &[b'k', key], &[b'v', key]);
+            world.put_raw( &[b'k', key], &[b'v', key]);
         }
         let gets: Vec<RawGetCommand> = picks
             .iter()

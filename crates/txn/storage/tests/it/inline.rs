@@ -4,15 +4,12 @@ use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use futures::FutureExt as _;
-use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use mvcc::ValueEntry;
-use storage::{
-    AcquirePessimisticLock, Error, GetCommand, PessimisticLocked, RawGetCommand, RawScanRequest,
-    Result,
-};
+use storage::{Error, GetCommand, PessimisticLocked, Result};
+use test_tools::requests;
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, Response, TxnRequest as _, World, tracker};
 
 fn put(engine: &impl KvEngine, cf: Cf, key: &Key, value: &[u8]) {
     let mut batch = engine.write_batch();
@@ -27,26 +24,12 @@ fn put_version(engine: &impl KvEngine, key: &[u8], ts: u64, write_type: WriteTyp
     put(engine, Cf::Write, &versioned, &write.as_ref().to_bytes());
 }
 
-fn get<K: KvEngine>(
-    world: &World<K>,
-    key: &[u8],
-) -> impl Future<Output = Result<Option<ValueEntry>>> + use<K> {
-    let ts = TimeStamp::new(1000);
-    world.storage.get(GetCommand::new(
-        world.context(),
-        Key::from_raw(key),
-        ts,
-        tracker(),
-    ))
+fn get<K: KvEngine>(world: &World<K>, key: &[u8]) -> Response<Option<ValueEntry>> {
+    world.storage.get_at(world.context(), key, 1000)
 }
 
-fn raw_get<K: KvEngine>(
-    world: &World<K>,
-    key: &[u8],
-) -> impl Future<Output = Result<Option<Vec<u8>>>> + use<K> {
-    world
-        .storage
-        .raw_get(RawGetCommand::new(world.context(), key.to_vec(), tracker()))
+fn raw_get<K: KvEngine>(world: &World<K>, key: &[u8]) -> Response<Option<Vec<u8>>> {
+    world.storage.get_raw(world.context(), key)
 }
 
 fn value(found: Result<Option<ValueEntry>>) -> Option<Vec<u8>> {
@@ -58,11 +41,7 @@ fn value(found: Result<Option<ValueEntry>>) -> Option<Vec<u8>> {
 fn cached_get_is_served_inline() {
     let world = World::new(1);
     put_version(&world.engine, b"a", 10, WriteType::Put);
-    let put = (b"r".to_vec(), b"w".to_vec());
-    let put = world
-        .storage
-        .raw_put(world.context(), String::new(), put, 0, tracker());
-    world.run(put).unwrap();
+    world.put_raw(b"r", b"w");
     let found = get(&world, b"a").now_or_never().unwrap();
     assert_eq!(value(found).unwrap(), b"v");
     assert_eq!(value(get(&world, b"b").now_or_never().unwrap()), None);
@@ -77,11 +56,7 @@ fn errors_are_returned_inline() {
     let world = World::new(1);
     let mut ctx = world.context();
     ctx.set_region_id(77);
-    let elsewhere = world
-        .storage
-        .raw_get(RawGetCommand::new(ctx, b"r".to_vec(), tracker()))
-        .now_or_never()
-        .unwrap();
+    let elsewhere = world.storage.get_raw(ctx, b"r").now_or_never().unwrap();
     let Err(Error::Kv(kv::Error::Region(error))) = elsewhere else {
         panic!("{elsewhere:?}");
     };
@@ -95,7 +70,7 @@ fn get_of_a_key_with_many_versions_runs_in_the_pool() {
     for ts in 11..200 {
         put_version(&world.engine, b"a", ts, WriteType::Rollback);
     }
-    let mut found = Box::pin(get(&world, b"a"));
+    let mut found = get(&world, b"a");
     assert!((&mut found).now_or_never().is_none());
     assert_eq!(value(world.run(found)).unwrap(), b"v");
 }
@@ -121,10 +96,10 @@ fn get_that_needs_disk_io_runs_in_the_pool() {
     drop(engine);
 
     let world = World::over(open(), 1, &storage::Config::default());
-    let mut found = Box::pin(get(&world, b"a"));
+    let mut found = get(&world, b"a");
     assert!((&mut found).now_or_never().is_none());
     assert_eq!(value(world.run(found)).unwrap(), b"v");
-    let mut found = Box::pin(raw_get(&world, b"r"));
+    let mut found = raw_get(&world, b"r");
     assert!((&mut found).now_or_never().is_none());
     assert_eq!(world.run(found).unwrap().unwrap(), b"w");
     // Once read it is in the cache.
@@ -147,19 +122,11 @@ fn raw_scan_is_served_inline_only_if_it_is_short_and_cached() {
     drop(engine);
 
     let world = World::over(open(), 1, &storage::Config::default());
-    put(&world.engine, Cf::Default, &raw_key(b"a"), b"in memory");
+    world.put(Cf::Default, &raw_key(b"a"), b"in memory");
 
-    let scan = |limit| {
-        let request = RawScanRequest {
-            limit,
-            ..RawScanRequest::default()
-        };
-        world
-            .storage
-            .raw_scan(world.context(), String::new(), request, tracker())
-    };
+    let scan = |limit| world.storage.scan_raw(world.context(), limit);
     let scan_in_pool = |limit| {
-        let mut pairs = Box::pin(scan(limit));
+        let mut pairs = scan(limit);
         assert!((&mut pairs).now_or_never().is_none());
         world.run(pairs).unwrap()
     };
@@ -171,18 +138,8 @@ fn raw_scan_is_served_inline_only_if_it_is_short_and_cached() {
     assert_eq!(scan(16).now_or_never().unwrap().unwrap(), pairs);
     assert_eq!(scan_in_pool(17), pairs);
 
-    put(
-        &world.engine,
-        Cf::Default,
-        &raw_key(b"c"),
-        &vec![0; 100 << 10],
-    );
-    put(
-        &world.engine,
-        Cf::Default,
-        &raw_key(b"d"),
-        b"after a large value",
-    );
+    world.put(Cf::Default, &raw_key(b"c"), &vec![0; 100 << 10]);
+    world.put(Cf::Default, &raw_key(b"d"), b"after a large value");
     assert_eq!(scan_in_pool(16).len(), 4);
 }
 
@@ -204,25 +161,10 @@ fn the_cost_of_a_get_counts_once() {
     });
 }
 
-fn lock(
-    world: &World,
-    start: u64,
-    keys: u8,
-) -> impl Future<Output = Result<PessimisticLocked>> + use<> {
-    let mut req = PessimisticLockRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(start);
-    req.set_for_update_ts(start);
-    req.set_primary_lock(vec![0]);
-    req.set_lock_ttl(3000);
-    for key in 0..keys {
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(vec![key]);
-        req.mut_mutations().push(mutation);
-    }
-    let command = AcquirePessimisticLock::try_from(req).unwrap();
-    world.storage.sched_txn_command(command, tracker())
+/// Locks the keys `[0]` to `[count - 1]`.
+fn lock(world: &World, start: u64, count: u8) -> Response<PessimisticLocked> {
+    let keys = (0..count).map(|key| [key]);
+    world.send(requests::pessimistic_lock(keys, start, start))
 }
 
 fn world_with_locks_in_memory() -> World {
@@ -241,8 +183,7 @@ fn a_lock_in_memory_needs_no_thread_of_the_pool() {
     lock(&world, 10, 4).now_or_never().unwrap().unwrap();
     let before = world.storage.scheduler().latches_in_use();
     assert_eq!((before, world.storage.memory_quota().used()), (0, 0));
-    let held = lock(&world, 11, 1);
-    let mut waits = Box::pin(held);
+    let mut waits = lock(&world, 11, 1);
     assert!((&mut waits).now_or_never().is_none());
     assert_eq!(world.storage.lock_wait_info().len(), 1, "not in the pool");
 }
@@ -250,7 +191,7 @@ fn a_lock_in_memory_needs_no_thread_of_the_pool() {
 #[test]
 fn large_command_runs_in_the_pool() {
     let world = world_with_locks_in_memory();
-    let mut large = Box::pin(lock(&world, 10, 17));
+    let mut large = lock(&world, 10, 17);
     assert!((&mut large).now_or_never().is_none());
     world.run(large).unwrap();
 }
@@ -261,14 +202,9 @@ fn a_command_that_must_read_a_file_begins_again_in_the_pool() {
     let world = world_with_locks_in_memory();
     world.engine.miss_every(1);
     let account = tracker();
-    let mut locks = Box::pin(lock(&world, 10, 2));
-    let rollback = {
-        let mut req = kvproto_core::kvrpcpb::BatchRollbackRequest::default();
-        req.set_context(world.context());
-        req.set_start_version(20);
-        req.mut_keys().push(b"k".to_vec());
-        storage::BatchRollback::try_from(req).unwrap()
-    };
+    let mut locks = lock(&world, 10, 2);
+    let rollback = requests::rollback(["k"], 20);
+    let rollback = rollback.into_command(world.context()).unwrap();
     let rollback = world.storage.sched_txn_command(rollback, account.clone());
     let mut rollback = Box::pin(rollback);
     assert!((&mut locks).now_or_never().is_none());

@@ -8,66 +8,38 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Either, LocalBoxFuture, join_all, select};
-use kvproto_core::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
+use futures::future::{Either, LocalBoxFuture, join_all, select};
+use kvproto_core::kvrpcpb::PessimisticLockWakeUpMode;
 use online_config::{ReadableDuration, ReadableSize};
-use storage::{AcquirePessimisticLock, Error, PessimisticLocked, PessimisticRollback, Result};
+use storage::{Error, PessimisticLocked, PrewriteResult, Result};
+use test_tools::requests;
 
-use crate::harness::{World, tracker};
+use crate::harness::{Response, World};
 
 /// Longer than any test takes: reaching this timeout means a lost wake-up.
 const FOR_EVER: Duration = Duration::from_secs(3600);
 
-fn lock_request(
-    world: &World,
-    start: u64,
-    key: &[u8],
-    force: bool,
-) -> kvrpcpb::PessimisticLockRequest {
-    let mut req = kvrpcpb::PessimisticLockRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(start);
-    req.set_for_update_ts(start);
-    req.set_primary_lock(key.to_vec());
-    req.set_lock_ttl(3000);
-    let mut mutation = kvrpcpb::Mutation::default();
-    mutation.set_op(Op::PessimisticLock);
-    mutation.set_key(key.to_vec());
-    req.mut_mutations().push(mutation);
-    if force {
-        req.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
-    }
-    req
+/// Requests a lock for which a waiter is woken to retry.
+fn lock(world: &World, start: u64, key: &[u8]) -> Response<PessimisticLocked> {
+    world.send(requests::pessimistic_lock([key], start, start))
 }
 
-fn acquire(
-    world: &World,
-    req: kvrpcpb::PessimisticLockRequest,
-) -> impl Future<Output = Result<PessimisticLocked>> + use<> {
-    let command = AcquirePessimisticLock::try_from(req).unwrap();
-    world.storage.sched_txn_command(command, tracker())
+/// Requests a lock for which a waiter is resumed with the lock.
+fn force_lock(world: &World, start: u64, key: &[u8]) -> Response<PessimisticLocked> {
+    let mut req = requests::pessimistic_lock([key], start, start);
+    req.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
+    world.send(req)
 }
 
-fn give_back(world: &World, start: u64, key: &[u8]) -> impl Future<Output = Result<()>> + use<> {
-    let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(start);
-    req.set_for_update_ts(u64::MAX);
-    req.mut_keys().push(key.to_vec());
-    let command = PessimisticRollback::try_from(req).unwrap();
-    world.storage.sched_txn_command(command, tracker())
+fn give_back(world: &World, start: u64, key: &[u8]) -> Response<()> {
+    world.send(requests::pessimistic_rollback([key], start, u64::MAX))
 }
 
 /// The prewrite of an optimistic transaction.
-fn put(world: &World, start: u64, key: &[u8]) -> storage::Prewrite {
-    let mut req = kvrpcpb::PrewriteRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(start);
-    req.set_primary_lock(key.to_vec());
-    let mut mutation = kvrpcpb::Mutation::default();
-    mutation.set_key(key.to_vec());
-    req.mut_mutations().push(mutation);
-    storage::Prewrite::try_from(req).unwrap()
+fn put(world: &World, start: u64, key: &[u8]) -> Response<PrewriteResult> {
+    let mut req = requests::prewrite([requests::put(key, "")], start);
+    req.set_lock_ttl(0);
+    world.send(req)
 }
 
 fn set(world: &World, timeout: Duration, in_memory: bool) {
@@ -99,12 +71,10 @@ fn a_hundred_thousand_wait_on_one_key_and_each_gets_a_response() {
     const WAITERS: u64 = 100_000;
     let world = World::new(1);
     set(&world, FOR_EVER, true);
-    world
-        .run(acquire(&world, lock_request(&world, 1, b"k", false)))
-        .unwrap();
+    world.run(lock(&world, 1, b"k")).unwrap();
     let mut waiting = Vec::new();
     for start in 2..WAITERS + 2 {
-        let wait = acquire(&world, lock_request(&world, start, b"k", false));
+        let wait = lock(&world, start, b"k");
         waiting.push(world.start(wait));
         if start.is_multiple_of(1000) {
             world.stepper.run_until_stalled();
@@ -133,10 +103,9 @@ fn request_fails_immediately_if_the_wait_queues_are_full() {
         wait_memory_limit: ReadableSize::kb(64),
         ..lock_manager::Config::default()
     });
-    let held = acquire(&world, lock_request(&world, 1, b"k", false));
-    world.run(held).unwrap();
+    world.run(lock(&world, 1, b"k")).unwrap();
     let waiting: Vec<_> = (2..1000)
-        .map(|start| world.start(acquire(&world, lock_request(&world, start, b"k", true))))
+        .map(|start| world.start(force_lock(&world, start, b"k")))
         .collect();
     world.stepper.run_until_stalled();
     let waits = world.storage.lock_wait_info().len();
@@ -158,22 +127,14 @@ fn a_deadlock_of_a_thousand_transactions_has_one_victim() {
     let world = World::new(1);
     let key = |n: u64| format!("k{n}").into_bytes();
     for txn in 1..=TXNS {
-        let own = acquire(&world, lock_request(&world, txn, &key(txn), false));
-        world.run(own).unwrap();
+        world.run(lock(&world, txn, &key(txn))).unwrap();
     }
     let waiting: Vec<_> = (1..TXNS)
-        .map(|txn| {
-            world.start(acquire(
-                &world,
-                lock_request(&world, txn, &key(txn + 1), true),
-            ))
-        })
+        .map(|txn| world.start(force_lock(&world, txn, &key(txn + 1))))
         .collect();
     world.stepper.run_until_stalled();
-    let closing = lock_request(&world, TXNS, &key(1), true);
-    let Err(Error::Mvcc(mvcc::Error::Deadlock { wait_chain, .. })) =
-        world.run(acquire(&world, closing))
-    else {
+    let closing = force_lock(&world, TXNS, &key(1));
+    let Err(Error::Mvcc(mvcc::Error::Deadlock { wait_chain, .. })) = world.run(closing) else {
         panic!("the last one closes the cycle");
     };
     assert_eq!(wait_chain.len() as u64, TXNS);
@@ -223,11 +184,14 @@ fn run_crowd(seed: u64, crowd: Crowd) {
                 for attempt in 0.. {
                     assert!(attempt < 1000, "seed {seed}: client {client} starves");
                     let start = ts.fetch_add(1, Ordering::Relaxed);
-                    let req = lock_request(&world, start, b"k", (client + seed).is_multiple_of(2));
-                    let pending_lock = acquire(&world, req);
+                    let pending_lock = if (client + seed).is_multiple_of(2) {
+                        force_lock(&world, start, b"k")
+                    } else {
+                        lock(&world, start, b"k")
+                    };
                     let outcome = if crowd.impatient && (client + attempt).is_multiple_of(3) {
                         let timeout = timer.sleep(Duration::from_micros(300 * (attempt + 1)));
-                        match select(Box::pin(pending_lock), timeout).await {
+                        match select(pending_lock, timeout).await {
                             Either::Left((outcome, _)) => outcome,
                             Either::Right(((), pending_lock)) => {
                                 drop(pending_lock);
@@ -318,13 +282,11 @@ fn trap_27_a_wake_up_inherits_the_latches() {
     for seed in 0..100 {
         let world = World::new(seed);
         set(&world, FOR_EVER, seed % 2 == 0);
-        let held = acquire(&world, lock_request(&world, 10, b"k", false));
-        world.run(held).unwrap();
-        let mut waiting = world.start(acquire(&world, lock_request(&world, 20, b"k", true)));
+        world.run(lock(&world, 10, b"k")).unwrap();
+        let mut waiting = world.start(force_lock(&world, 20, b"k"));
         world.stepper.run_until_stalled();
-        let writer = put(&world, 30, b"k");
         let release = world.start(give_back(&world, 10, b"k"));
-        let writer = world.start(world.storage.sched_txn_command(writer, tracker()));
+        let writer = world.start(put(&world, 30, b"k"));
         let both = futures::future::join(release, writer);
         let (released, written) = world.run(both);
         released.unwrap();
@@ -344,12 +306,11 @@ fn woken_waiter_gets_its_response_before_the_releaser() {
     for seed in 0..20 {
         let world = World::new(seed);
         set(&world, FOR_EVER, seed % 2 == 0);
-        let held = acquire(&world, lock_request(&world, 10, b"k", false));
-        world.run(held).unwrap();
-        let mut waiting = acquire(&world, lock_request(&world, 20, b"k", false)).boxed();
+        world.run(lock(&world, 10, b"k")).unwrap();
+        let mut waiting = lock(&world, 20, b"k");
         assert!((&mut waiting).now_or_never().is_none());
         world.stepper.run_until_stalled();
-        let mut release = give_back(&world, 10, b"k").boxed();
+        let mut release = give_back(&world, 10, b"k");
         let woken = loop {
             let released = (&mut release).now_or_never();
             assert!(
@@ -377,15 +338,14 @@ fn fast_releaser_does_not_starve_waiters() {
         start: u64,
         /// In which round it asked first.
         since: usize,
-        pending_lock: Option<BoxFuture<'static, Result<PessimisticLocked>>>,
+        pending_lock: Option<Response<PessimisticLocked>>,
     }
     for in_memory in [true, false] {
         let world = World::new(1);
         set(&world, FOR_EVER, in_memory);
         let mut last_ts = 10;
         let ask = |start| {
-            let pending_lock =
-                world.start(acquire(&world, lock_request(&world, start, b"k", false)));
+            let pending_lock = world.start(lock(&world, start, b"k"));
             world.stepper.run_until_stalled();
             pending_lock
         };
@@ -451,25 +411,19 @@ fn a_turn_is_given_up_by_one_that_waits_elsewhere() {
     let world = World::new(1);
     set(&world, FOR_EVER, true);
     let ask = |req| {
-        let pending_lock = world.start(acquire(&world, req));
+        let pending_lock = world.start(world.send(req));
         world.stepper.run_until_stalled();
         pending_lock
     };
-    let must_retry = |pending_lock: BoxFuture<'static, Result<PessimisticLocked>>| {
+    let must_retry = |pending_lock: Response<PessimisticLocked>| {
         world.stepper.run_until_stalled();
         assert!(is_conflict(&pending_lock.now_or_never().unwrap()));
     };
-    let one = |start, key: &[u8]| lock_request(&world, start, key, false);
-    let both = || {
-        let mut req = one(20, b"a");
-        let mut second = req.get_mutations()[0].clone();
-        second.set_key(b"b".to_vec());
-        req.mut_mutations().push(second);
-        req
-    };
+    let one = |start, key: &[u8]| requests::pessimistic_lock([key], start, start);
+    let both = || requests::pessimistic_lock(["a", "b"], 20, 20);
     // 20 is woken for b twice, and overtaken by 30 in between.
     for (holder, next) in [(10, 30), (30, 40)] {
-        world.run(acquire(&world, one(holder, b"b"))).unwrap();
+        world.execute(one(holder, b"b")).unwrap();
         let waiting = ask(both());
         world.run(give_back(&world, holder, b"b")).unwrap();
         must_retry(waiting);
@@ -478,10 +432,10 @@ fn a_turn_is_given_up_by_one_that_waits_elsewhere() {
         }
         let mut behind = ask(one(next, b"b"));
         assert!((&mut behind).now_or_never().is_none(), "it is 20's turn");
-        world.run(acquire(&world, one(5, b"a"))).unwrap();
+        world.execute(one(5, b"a")).unwrap();
         let elsewhere = ask(both());
         must_retry(behind);
-        world.run(acquire(&world, one(next, b"b"))).unwrap();
+        world.execute(one(next, b"b")).unwrap();
         world.run(give_back(&world, next, b"b")).unwrap();
         world.run(give_back(&world, 5, b"a")).unwrap();
         must_retry(elsewhere);
@@ -496,21 +450,18 @@ fn resumed_request_waits_for_a_new_holder() {
     let world = World::new(1);
     set(&world, FOR_EVER, true);
     for (start, key) in [(10, b"k"), (20, b"m")] {
-        let held = acquire(&world, lock_request(&world, start, key, false));
-        world.run(held).unwrap();
+        world.run(lock(&world, start, key)).unwrap();
     }
-    let retried = world.start(acquire(&world, lock_request(&world, 5, b"k", false)));
-    let _resumed = world.start(acquire(&world, lock_request(&world, 20, b"k", true)));
+    let retried = world.start(lock(&world, 5, b"k"));
+    let _resumed = world.start(force_lock(&world, 20, b"k"));
     world.stepper.run_until_stalled();
     world.run(give_back(&world, 10, b"k")).unwrap();
     // It does not come back, so the next one is resumed after the delay.
     assert!(is_conflict(&world.run(retried)));
-    let written = world
-        .storage
-        .sched_txn_command(put(&world, 30, b"k"), tracker());
+    let written = put(&world, 30, b"k");
     assert!(world.run(written).unwrap().locks.is_empty());
     world.stepper.advance(Duration::from_millis(20));
-    let closing = world.run(acquire(&world, lock_request(&world, 30, b"m", false)));
+    let closing = world.run(lock(&world, 30, b"m"));
     let is_deadlock = matches!(closing, Err(Error::Mvcc(mvcc::Error::Deadlock { .. })));
     assert!(is_deadlock, "{closing:?}");
 }
@@ -525,9 +476,8 @@ mod failpoints {
         let scenario = fail::FailScenario::setup();
         let world = World::new(1);
         set(&world, FOR_EVER, false);
-        let held = acquire(&world, lock_request(&world, 10, b"k", false));
-        world.run(held).unwrap();
-        let mut waiting = world.start(acquire(&world, lock_request(&world, 20, b"k", true)));
+        world.run(lock(&world, 10, b"k")).unwrap();
+        let mut waiting = world.start(force_lock(&world, 20, b"k"));
         world.stepper.run_until_stalled();
         fail::cfg("storage_before_write", "1*return->off").unwrap();
         assert!(world.run(give_back(&world, 10, b"k")).is_err());
@@ -547,9 +497,8 @@ mod failpoints {
         let scenario = fail::FailScenario::setup();
         let world = World::new(1);
         set(&world, FOR_EVER, false);
-        let held = acquire(&world, lock_request(&world, 10, b"k", false));
-        world.run(held).unwrap();
-        let wait = |start| world.start(acquire(&world, lock_request(&world, start, b"k", true)));
+        world.run(lock(&world, 10, b"k")).unwrap();
+        let wait = |start| world.start(force_lock(&world, start, b"k"));
         let (first, second) = (wait(20), wait(30));
         world.stepper.run_until_stalled();
         // The first write is the release.

@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt as _;
-use mvcc::ValueEntry;
-use parking_lot::Mutex;
-use storage::{GetCommand, Readiness, Result, RunConsumer};
+use storage::{GetCommand, Result};
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{Call, World, tracker};
+use crate::harness::{Call, Results, World, tracker};
 
 /// Returns an empty store whose limit is 100, with a TSO at 1000, and the count of TSO requests.
 fn world() -> (World, Arc<AtomicUsize>) {
@@ -82,33 +80,16 @@ fn unallocated_timestamp_is_rejected_after_one_refresh() {
     }
 }
 
-struct Results(Arc<Mutex<Vec<Result<Option<ValueEntry>>>>>);
-
-impl RunConsumer<Option<ValueEntry>> for Results {
-    fn poll_room(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Readiness> {
-        std::task::Poll::Ready(Readiness::Free)
-    }
-
-    fn consume(&mut self, result: Result<Option<ValueEntry>>) {
-        self.0.lock().push(result);
-    }
-}
-
 #[test]
 fn a_run_of_gets_asks_once() {
     let (world, questions) = world();
-    let results = Arc::new(Mutex::new(Vec::new()));
-    let get = |ts: u64| GetCommand {
-        ctx: world.context(),
-        key: Key::from_raw(b"a"),
-        ts: TimeStamp::new(ts),
-        need_commit_ts: false,
-        tracker: tracker(),
-    };
+    let results = Results::with_capacity(usize::MAX);
+    let get = |ts: u64| GetCommand::new(world.context(), Key::from_raw(b"a"), ts.into(), tracker());
     let gets = [50, 500, 1000, 5000, u64::MAX].map(get).into();
-    world.storage.get_run(gets, Results(results.clone()));
+    world.storage.get_run(gets, results.consumer());
     world.stepper.run_until_stalled();
-    let succeeded: Vec<_> = results.lock().iter().map(Result::is_ok).collect();
+    let taken = results.0.lock();
+    let succeeded: Vec<_> = taken.results.iter().map(Result::is_ok).collect();
     assert_eq!(succeeded, [true, true, true, false, true]);
     assert_eq!(questions.load(Ordering::SeqCst), 1);
 }

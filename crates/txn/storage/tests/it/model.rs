@@ -18,29 +18,16 @@ use futures::future::join_all;
 use kvproto_core::kvrpcpb;
 use mvcc::Error as MvccError;
 use runtime::Rng;
-use storage::{
-    BatchRollback, CheckTxnStatus, Commit, Config, Error, GetCommand, Prewrite, ResolveLock,
-    ScanOptions, TxnStatus,
-};
+use storage::{Config, Error, ScanOptions, TxnStatus};
+use test_tools::requests;
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, World, tracker};
+use crate::history::record::{RawKey, RawValue, Reported, put_or_delete};
 
 const CLIENTS: usize = 6;
 const TXNS: usize = 12;
 const KEYS: u64 = 6;
-
-type RawKey = Vec<u8>;
-type RawValue = Vec<u8>;
-
-/// The outcome that the client of a transaction last received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Reported {
-    Committed(u64),
-    Failed,
-    /// The client crashed before it received one.
-    Nothing,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Txn {
@@ -101,13 +88,7 @@ impl<K: KvEngine> History<'_, K> {
 
     async fn read(&self, key: &[u8], ts: u64) -> Option<RawValue> {
         loop {
-            let command = GetCommand::new(
-                self.world.context(),
-                Key::from_raw(key),
-                TimeStamp::new(ts),
-                tracker(),
-            );
-            let get = self.world.storage.get(command);
+            let get = self.world.storage.get_at(self.world.context(), key, ts);
             match get.await {
                 Ok(found) => return found.map(|entry| entry.value),
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => self.resolve(&lock, ts).await,
@@ -120,7 +101,7 @@ impl<K: KvEngine> History<'_, K> {
     async fn finish(&self, txn: &Txn) -> Reported {
         let primary = txn.writes.keys().next().unwrap().clone();
         loop {
-            let prewritten = self.prewrite(txn, &primary).await;
+            let prewritten = self.prewrite(txn).await;
             if self.rng.chance(1, 12) {
                 return Reported::Nothing;
             }
@@ -144,10 +125,8 @@ impl<K: KvEngine> History<'_, K> {
             return Reported::Nothing;
         }
         let commit_ts = self.ts();
-        match self
-            .commit(txn.start, commit_ts, vec![primary.clone()])
-            .await
-        {
+        let commit = requests::commit([&primary], txn.start, commit_ts);
+        match self.world.send(commit).await {
             Ok(_) => {}
             // Another client rolled it back.
             Err(Error::Mvcc(MvccError::TxnLockNotFound { .. })) => return Reported::Failed,
@@ -160,95 +139,43 @@ impl<K: KvEngine> History<'_, K> {
             .cloned()
             .collect();
         if !rest.is_empty() && !self.rng.chance(1, 6) {
-            self.commit(txn.start, commit_ts, rest).await.unwrap();
+            let commit = requests::commit(rest, txn.start, commit_ts);
+            self.world.send(commit).await.unwrap();
         }
         Reported::Committed(commit_ts)
     }
 
-    async fn prewrite(&self, txn: &Txn, primary: &[u8]) -> Result<Vec<kvrpcpb::LockInfo>, Error> {
-        let mut req = kvrpcpb::PrewriteRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(txn.start);
-        req.set_primary_lock(primary.to_vec());
-        for (key, value) in &txn.writes {
-            let mut mutation = kvrpcpb::Mutation::default();
-            mutation.set_key(key.clone());
-            match value {
-                Some(value) => mutation.set_value(value.clone()),
-                None => mutation.set_op(kvrpcpb::Op::Del),
-            }
-            req.mut_mutations().push(mutation);
-        }
-        let command = Prewrite::try_from(req)?;
-        let result = self
-            .world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await?;
-        Ok(result.locks)
-    }
+    async fn prewrite(&self, txn: &Txn) -> Result<Vec<kvrpcpb::LockInfo>, Error> {
+        let writes = txn.writes.iter();
+        let mutations = writes.map(|(key, value)| put_or_delete(key, value.as_ref()));
+        let mut req = requests::prewrite(mutations, txn.start);
+        req.set_lock_ttl(0);
 
-    async fn commit(&self, start: u64, commit: u64, keys: Vec<RawKey>) -> Result<TimeStamp, Error> {
-        let mut req = kvrpcpb::CommitRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(start);
-        req.set_commit_version(commit);
-        req.set_keys(keys.into());
-        let command = Commit::try_from(req)?;
-        self.world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await
+        Ok(self.world.send(req).await?.locks)
     }
 
     async fn give_up(&self, txn: &Txn) -> Reported {
-        let mut req = kvrpcpb::BatchRollbackRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(txn.start);
-        req.set_keys(txn.writes.keys().cloned().collect());
-        let command = BatchRollback::try_from(req).unwrap();
-        self.world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await
-            .unwrap();
+        let rollback = requests::rollback(txn.writes.keys(), txn.start);
+        self.world.send(rollback).await.unwrap();
         Reported::Failed
     }
 
     /// Asks the primary, takes the owner for dead if need be, and finishes its locks.
     async fn resolve(&self, lock: &kvrpcpb::LockInfo, caller: u64) {
-        let mut req = kvrpcpb::CheckTxnStatusRequest::default();
-        req.set_context(self.world.context());
-        req.set_primary_key(lock.get_primary_lock().to_vec());
-        req.set_lock_ts(lock.get_lock_version());
+        let mut req = requests::check_txn_status(&lock.primary_lock, lock.lock_version, u64::MAX);
         req.set_caller_start_ts(caller);
-        req.set_current_ts(u64::MAX);
         req.set_rollback_if_not_exist(true);
-        let command = CheckTxnStatus::try_from(req).unwrap();
-        let status = self
-            .world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await
-            .unwrap();
+        let status = self.world.send(req).await.unwrap();
         let commit = match status {
             TxnStatus::Committed { commit_ts } => commit_ts.into_inner(),
             TxnStatus::RolledBack | TxnStatus::TtlExpire | TxnStatus::LockNotExist => 0,
             other => panic!("an expired lock is never {other:?}"),
         };
-        let mut req = kvrpcpb::ResolveLockRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(lock.get_lock_version());
-        req.set_commit_version(commit);
+        let mut req = requests::resolve_lock(lock.lock_version, commit);
         if self.rng.chance(1, 2) {
             req.mut_keys().push(lock.get_key().to_vec());
         }
-        let command = ResolveLock::try_from(req).unwrap();
-        self.world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await
-            .unwrap();
+        self.world.send(req).await.unwrap();
     }
 
     async fn resolve_all(&self) {
@@ -265,29 +192,6 @@ impl<K: KvEngine> History<'_, K> {
                 self.resolve(lock, 0).await;
             }
         }
-    }
-
-    /// Returns the commit timestamp of a transaction according to its keys.
-    async fn final_commit_ts(&self, txn: &Txn) -> Option<u64> {
-        let mut commits = Vec::new();
-        for key in txn.writes.keys() {
-            let (ctx, encoded) = (self.world.context(), Key::from_raw(key));
-            let info = self
-                .world
-                .storage
-                .mvcc_by_key(ctx, encoded, tracker())
-                .await
-                .unwrap();
-            let own = info.get_writes().iter().find(|write| {
-                write.get_start_ts() == txn.start && write.get_field_type() != kvrpcpb::Op::Rollback
-            });
-            commits.push(own.map(kvrpcpb::MvccWrite::get_commit_ts));
-        }
-        assert!(
-            commits.iter().all(|at| *at == commits[0]),
-            "half there: {txn:?} {commits:?}"
-        );
-        commits[0]
     }
 
     async fn state_at(&self, ts: u64, reverse: bool) -> Vec<(RawKey, RawValue)> {
@@ -331,14 +235,11 @@ fn run<K: KvEngine>(engine: K, seed: u64) -> (Vec<Txn>, u64) {
     let mut model = Model::new();
     let mut committed = 0;
     for txn in &txns {
-        let final_commit_ts = world.run(history.final_commit_ts(txn));
-        match txn.reported {
-            Reported::Committed(at) => {
-                assert_eq!(final_commit_ts, Some(at), "seed {seed}: {txn:?}")
-            }
-            Reported::Failed => assert_eq!(final_commit_ts, None, "seed {seed}: {txn:?}"),
-            Reported::Nothing => {}
-        }
+        let final_commit_ts = world.run(world.commit_ts_of(txn.start, txn.writes.keys()));
+        assert!(
+            txn.reported.allows(final_commit_ts),
+            "seed {seed}: {txn:?} at {final_commit_ts:?}"
+        );
         let Some(commit) = final_commit_ts else {
             continue;
         };

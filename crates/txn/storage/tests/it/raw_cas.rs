@@ -7,9 +7,9 @@
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
 use engine_mem::MemEngine;
 use futures::future::{BoxFuture, FutureExt, join, join_all};
-use storage::{CasRequest, CasResult, Config, RawGetCommand};
+use storage::{CasRequest, CasResult, Config};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, World, tracker};
 
 const SEEDS: u64 = 60;
 
@@ -43,8 +43,7 @@ fn cas<F: KvFormat>(
 }
 
 fn get<F: KvFormat>(world: &Store<F>) -> Option<Vec<u8>> {
-    let command = RawGetCommand::new(world.context(), KEY.to_vec(), tracker());
-    let read = world.storage.raw_get(command);
+    let read = world.storage.get_raw(world.context(), KEY);
     world.run(read).unwrap()
 }
 
@@ -68,10 +67,7 @@ fn meets<F: KvFormat>(writer: Writer<F>, left: Option<&[u8]>) {
 }
 
 fn put<F: KvFormat>(world: &Store<F>) -> BoxFuture<'static, ()> {
-    let pair = (KEY.to_vec(), b"c".to_vec());
-    let put = world
-        .storage
-        .raw_put(world.context(), String::new(), pair, 0, tracker());
+    let put = world.storage.put_raw(world.context(), KEY, b"c");
     put.map(Result::unwrap).boxed()
 }
 

@@ -12,10 +12,10 @@ use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
 use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine};
-use kvproto_core::kvrpcpb::{ChecksumAlgorithm, KeyRange};
+use kvproto_core::kvrpcpb::ChecksumAlgorithm;
 use runtime::Rng;
 use storage::{CasRequest, Checksum, Config, RawGetCommand, RawKvPair, RawScanRequest, Storage};
-use test_tools::tier;
+use test_tools::{requests, tier};
 
 use crate::harness::{World, tracker};
 
@@ -133,7 +133,7 @@ impl<K: KvEngine, F: KvFormat> History<K, F> {
 
     fn step(&mut self) {
         match self.rng.below(20) {
-            0..=4 => self.put(),
+            0..=4 => self.put(self.key()),
             5 => self.batch_put(),
             6 => self.delete(),
             7 => self.delete_range(),
@@ -149,8 +149,10 @@ impl<K: KvEngine, F: KvFormat> History<K, F> {
         self.read();
     }
 
-    fn put(&mut self) {
-        let (key, value, ttl, now) = (self.key(), self.value(), self.ttl(), self.now());
+    fn put(&mut self, key: Vec<u8>) {
+        let value = self.value();
+        let ttl = self.ttl();
+        let now = self.now();
         self.model.put(&key, &value, ttl, now);
         let (ctx, pair) = (self.world.context(), (key, value));
         let put = self
@@ -162,13 +164,7 @@ impl<K: KvEngine, F: KvFormat> History<K, F> {
     fn overwrite_often(&mut self) {
         let key = self.key();
         for _ in 0..12 {
-            let (value, ttl, now) = (self.value(), self.ttl(), self.now());
-            self.model.put(&key, &value, ttl, now);
-            let (ctx, pair) = (self.world.context(), (key.clone(), value));
-            let put = self
-                .storage()
-                .raw_put(ctx, String::new(), pair, ttl, tracker());
-            self.world.run(put).unwrap();
+            self.put(key.clone());
         }
     }
 
@@ -298,9 +294,7 @@ impl<K: KvEngine, F: KvFormat> History<K, F> {
         let found = storage.raw_batch_get(ctx.clone(), cf, keys, tracker());
         assert_eq!(self.world.run(found).unwrap(), expected);
 
-        let mut range = KeyRange::default();
-        range.set_start_key(b"r".to_vec());
-        range.set_end_key(b"s".to_vec());
+        let range = requests::range("r", "s");
         let algorithm = ChecksumAlgorithm::Crc64_Xor;
         let sum = storage.raw_checksum(ctx, algorithm, vec![range], tracker());
         let sum: Checksum = self.world.run(sum).unwrap();

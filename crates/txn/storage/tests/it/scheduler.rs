@@ -7,35 +7,16 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, Peekable};
 use futures::FutureExt as _;
 use futures::future::join_all;
-use kvproto_core::kvrpcpb;
+use kvproto_core::kvrpcpb::PrewriteRequest;
 use online_config::ReadableSize;
-use storage::{Commit, Config, Error, Prewrite, ResolveLock};
+use storage::{Config, Error};
+use test_tools::requests;
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{World, tracker};
+use crate::harness::{Client as _, TxnRequest as _, World, tracker};
 
-fn prewrite(ctx: kvrpcpb::Context, start: u64, keys: &[&[u8]], value: &[u8]) -> Prewrite {
-    let mut req = kvrpcpb::PrewriteRequest::default();
-    req.set_context(ctx);
-    req.set_start_version(start);
-    req.set_primary_lock(keys[0].to_vec());
-    req.set_lock_ttl(3000);
-    for key in keys {
-        let mut mutation = kvrpcpb::Mutation::default();
-        mutation.set_key(key.to_vec());
-        mutation.set_value(value.to_vec());
-        req.mut_mutations().push(mutation);
-    }
-    Prewrite::try_from(req).unwrap()
-}
-
-fn commit(ctx: kvrpcpb::Context, start: u64, commit: u64, keys: &[&[u8]]) -> Commit {
-    let mut req = kvrpcpb::CommitRequest::default();
-    req.set_context(ctx);
-    req.set_start_version(start);
-    req.set_commit_version(commit);
-    req.set_keys(keys.iter().map(|key| key.to_vec()).collect());
-    Commit::try_from(req).unwrap()
+fn prewrite(start: u64, keys: &[&[u8]], value: &[u8]) -> PrewriteRequest {
+    requests::prewrite(keys.iter().map(|key| requests::put(key, value)), start)
 }
 
 fn is_locked(engine: &MemEngine, key: &[u8]) -> bool {
@@ -56,8 +37,7 @@ fn prewrites_on_overlapping_keys_are_atomic() {
         let commands = (0..12usize).map(|n| {
             let mut keys = [all[n % 4], all[(n + 1) % 4], all[(n * 3) % 4]];
             keys.rotate_left(n % 3);
-            let command = prewrite(world.context(), n as u64 + 1, &keys, b"v");
-            world.storage.sched_txn_command(command, tracker())
+            world.send(prewrite(n as u64 + 1, &keys, b"v"))
         });
         let results = world.run(join_all(commands));
         for (n, result) in results.into_iter().enumerate() {
@@ -96,8 +76,10 @@ fn latch_waiters_of_bulk_loads(prefixes: &[&str]) -> usize {
             .map(|number| format!("{prefix} {number:05}"))
             .collect();
         let keys: Vec<_> = keys.iter().map(String::as_bytes).collect();
-        let prewrite = prewrite(world.context(), start_ts, &keys, b"v");
-        let commit = commit(world.context(), start_ts, start_ts + 100, &keys);
+        let prewrite = prewrite(start_ts, &keys, b"v");
+        let prewrite = prewrite.into_command(world.context()).unwrap();
+        let commit = requests::commit(&keys, start_ts, start_ts + 100);
+        let commit = commit.into_command(world.context()).unwrap();
 
         let prewrite_tracker = tracker();
         let commit_tracker = tracker();
@@ -151,18 +133,14 @@ fn dropped_client_loses_no_latch_and_the_command_runs_to_its_end() {
     for steps in 0..12 {
         let world = World::new(steps);
         let keys: [&[u8]; 2] = [b"a", b"b"];
-        let begun = world
-            .storage
-            .sched_txn_command(prewrite(world.context(), 10, &keys, b"v"), tracker());
+        let begun = world.send(prewrite(10, &keys, b"v"));
         for _ in 0..steps {
             world.stepper.step();
         }
         drop(begun);
         world.stepper.run_until_stalled();
         assert_idle(&world);
-        let after = world
-            .storage
-            .sched_txn_command(commit(world.context(), 10, 20, &keys), tracker());
+        let after = world.send(requests::commit(keys, 10, 20));
         assert_eq!(
             world.run(after).unwrap(),
             TimeStamp::new(20),
@@ -175,14 +153,7 @@ fn dropped_client_loses_no_latch_and_the_command_runs_to_its_end() {
 fn dropped_client_does_not_keep_a_put_from_being_written() {
     for polls in 0..3 {
         let world = World::new(polls);
-        let pair = (b"k".to_vec(), b"v".to_vec());
-        let put = |pair| {
-            let cf = String::new();
-            world
-                .storage
-                .raw_put(world.context(), cf, pair, 0, tracker())
-        };
-        let mut begun = Box::pin(put(pair));
+        let mut begun = world.storage.put_raw(world.context(), b"k", b"v");
         for _ in 0..polls {
             assert!(begun.as_mut().now_or_never().is_none());
         }
@@ -191,7 +162,7 @@ fn dropped_client_does_not_keep_a_put_from_being_written() {
         assert_idle(&world);
         let key = keys::data_key(b"k");
         assert_eq!(world.engine.get(Cf::Default, &key).unwrap().unwrap(), b"v");
-        world.run(put((b"k".to_vec(), b"w".to_vec()))).unwrap();
+        world.put_raw(b"k", b"w");
         assert_idle(&world);
     }
 }
@@ -201,27 +172,10 @@ fn dropped_client_does_not_leave_a_region_half_resolved() {
     let world = World::new(3);
     let names: Vec<Vec<u8>> = (0..600).map(|n| format!("k{n:04}").into_bytes()).collect();
     let keys: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-    let locked = world
-        .storage
-        .sched_txn_command(prewrite(world.context(), 10, &keys, b"v"), tracker());
-    world.run(locked).unwrap();
-    let mut req = kvrpcpb::ResolveLockRequest::default();
-    req.set_context(world.context());
-    req.set_start_version(10);
-    req.set_commit_version(20);
-    let mut resolving = Box::pin(
-        world
-            .storage
-            .sched_txn_command(ResolveLock::try_from(req).unwrap(), tracker()),
-    );
+    world.execute(prewrite(10, &keys, b"v")).unwrap();
+    let mut resolving = world.send(requests::resolve_lock(10, 20));
     // Begun: the first poll starts the task of the region.
-    let waker = futures::task::noop_waker();
-    assert!(
-        resolving
-            .as_mut()
-            .poll(&mut std::task::Context::from_waker(&waker))
-            .is_pending()
-    );
+    assert!(resolving.as_mut().now_or_never().is_none());
     drop(resolving);
     world.stepper.run_until_stalled();
     assert!(keys.iter().all(|key| !is_locked(&world.engine, key)));
@@ -233,10 +187,9 @@ fn passed_deadline_writes_nothing() {
     let world = World::new(1);
     let mut ctx = world.context();
     ctx.set_max_execution_duration_ms(5);
-    let late = world.storage.sched_txn_command(
-        prewrite(ctx.clone(), 10, &[b"a".as_slice()], b"v"),
-        tracker(),
-    );
+    let late = world
+        .storage
+        .send(ctx.clone(), prewrite(10, &[b"a".as_slice()], b"v"));
     world
         .stepper
         .virtual_clock()
@@ -258,7 +211,7 @@ fn passed_deadline_writes_nothing() {
     assert!(matches!(world.run(read), Err(Error::DeadlineExceeded)));
     let in_time = world
         .storage
-        .sched_txn_command(prewrite(ctx, 10, &[b"a".as_slice()], b"v"), tracker());
+        .send(ctx, prewrite(10, &[b"a".as_slice()], b"v"));
     world.run(in_time).unwrap();
     assert!(is_locked(&world.engine, b"a"));
 }
@@ -270,10 +223,7 @@ fn too_many_pending_bytes_reject_the_next_command() {
         ..Config::default()
     };
     let world = World::over(MemEngine::new(), 1, &config);
-    let command = |start: u64, key: &[u8]| {
-        let command = prewrite(world.context(), start, &[key], &[b'v'; 200]);
-        world.storage.sched_txn_command(command, tracker())
-    };
+    let command = |start: u64, key: &[u8]| world.send(prewrite(start, &[key], &[b'v'; 200]));
     // Larger than the limit alone: it must have its turn.
     let first = command(10, b"a");
     let second = command(11, b"b");
@@ -292,20 +242,15 @@ fn no_flood_of_new_data_keeps_a_transaction_from_its_end() {
         ..Config::default()
     };
     let world = World::over(MemEngine::new(), 1, &config);
-    let locking = prewrite(world.context(), 10, &[b"a"], b"v");
-    let locked = world.storage.sched_txn_command(locking, tracker());
-    world.run(locked).unwrap();
+    world.execute(prewrite(10, &[b"a"], b"v")).unwrap();
     // It uses the whole pending write budget, and nearly all memory.
-    let large = prewrite(world.context(), 11, &[b"b"], &vec![b'v'; 60_000]);
-    let flood = world.storage.sched_txn_command(large, tracker());
-    let more = prewrite(world.context(), 12, &[b"c"], b"v");
-    let rejected = world.storage.sched_txn_command(more, tracker());
+    let flood = world.send(prewrite(11, &[b"b"], &vec![b'v'; 60_000]));
+    let rejected = world.send(prewrite(12, &[b"c"], b"v"));
     assert!(matches!(
         rejected.now_or_never(),
         Some(Err(Error::SchedTooBusy))
     ));
-    let ended = commit(world.context(), 10, 20, &[b"a"]);
-    let ended = world.storage.sched_txn_command(ended, tracker());
+    let ended = world.send(requests::commit(["a"], 10, 20));
     assert_eq!(world.run(ended).unwrap(), TimeStamp::new(20));
     world.run(flood).unwrap();
     assert_idle(&world);
@@ -323,8 +268,7 @@ fn many_short_keys_take_memory_though_they_are_few_bytes() {
             ..Config::default()
         };
         let world = World::over(MemEngine::new(), 1, &config);
-        let locking = prewrite(world.context(), 10, &keys, b"");
-        let locking = world.storage.sched_txn_command(locking, tracker());
+        let locking = world.send(prewrite(10, &keys, b""));
         let used = world.storage.memory_quota().used();
         (world.run(locking).map(drop), used)
     };
@@ -353,10 +297,7 @@ fn oversized_write_is_rejected_entirely() {
         ..Config::default()
     };
     let world = World::over(MemEngine::new(), 1, &config);
-    let run = |keys: &[&[u8]], len: usize| {
-        let command = prewrite(world.context(), 10, keys, &vec![b'v'; len]);
-        world.run(world.storage.sched_txn_command(command, tracker()))
-    };
+    let run = |keys: &[&[u8]], len: usize| world.execute(prewrite(10, keys, &vec![b'v'; len]));
     assert!(matches!(
         run(&[b"a"], 1001),
         Err(Error::ValueTooLarge {
@@ -379,28 +320,21 @@ fn failed_snapshot_releases_the_latches() {
     let mut foreign = world.context();
     foreign.mut_region_epoch().set_version(99);
     let keys: [&[u8]; 1] = [b"a"];
-    let rejected = world
-        .storage
-        .sched_txn_command(prewrite(foreign, 10, &keys, b"v"), tracker());
+    let rejected = world.storage.send(foreign, prewrite(10, &keys, b"v"));
     assert!(matches!(
         world.run(rejected),
         Err(Error::Kv(kv::Error::Region(_)))
     ));
     assert_idle(&world);
-    let served = world
-        .storage
-        .sched_txn_command(prewrite(world.context(), 10, &keys, b"v"), tracker());
-    world.run(served).unwrap();
+    world.execute(prewrite(10, &keys, b"v")).unwrap();
 }
 
 #[test]
 fn one_seed_gives_one_trace() {
     let trace = |seed| {
         let world = World::new(seed);
-        let commands = (0..8u64).map(|n| {
-            let command = prewrite(world.context(), n + 1, &[b"a", b"b"], b"v");
-            world.start(world.storage.sched_txn_command(command, tracker()))
-        });
+        let commands =
+            (0..8u64).map(|n| world.start(world.send(prewrite(n + 1, &[b"a", b"b"], b"v"))));
         let results = world.run(join_all(commands));
         let won: Vec<_> = results
             .iter()
@@ -424,14 +358,12 @@ mod failpoints {
         fail::cfg("storage_before_write", "1*return->off").unwrap();
         let world = World::new(1);
         let keys: [&[u8]; 1] = [b"a"];
-        let command = || prewrite(world.context(), 10, &keys, b"v");
-        let failed = world.run(world.storage.sched_txn_command(command(), tracker()));
+        let command = || prewrite(10, &keys, b"v");
+        let failed = world.execute(command());
         assert!(matches!(failed, Err(Error::Closed)));
         assert!(!is_locked(&world.engine, b"a"));
         assert_idle(&world);
-        world
-            .run(world.storage.sched_txn_command(command(), tracker()))
-            .unwrap();
+        world.execute(command()).unwrap();
         scenario.teardown();
     }
 }

@@ -4,18 +4,15 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use api_version::ApiV1;
-use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::executor::block_on;
-use kv::LocalEngine;
-use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use lock_manager::{DeadlockListener, LockManager, WaitFor};
 use parking_lot::Mutex;
 use runtime::Runtime;
-use storage::{AcquirePessimisticLock, Config, Error, Storage};
-use txn_types::TimeStamp;
+use storage::{Config, Error, Storage};
+use test_tools::requests;
 
-use crate::harness::{local_region, tracker};
+use crate::harness::{Client as _, local_engine, local_region, new_storage};
 
 /// A detector that records a wait only after it has received the end of one.
 #[derive(Clone)]
@@ -52,37 +49,16 @@ fn a_wait_that_ends_before_the_detector_knows_of_it_leaves_no_trace() {
         ended,
         ended_signal: Arc::new(Mutex::new(ended_signal)),
     };
-    let local = LocalEngine::new(
-        MemEngine::new(),
-        local_region(),
-        &runtime,
-        kv::Config::default(),
-        Arc::new(|reason: &str| panic!("the engine failed: {reason}")),
-    );
+    let local = local_engine(MemEngine::new(), local_region(), &runtime);
     let context = local.region().context();
     let pool = |name: &str| yatp::Builder::new(name).threads(2).build(&runtime).unwrap();
-    let storage: Storage<_, _, ApiV1> = Storage::new(
-        local,
-        detector.clone(),
-        ConcurrencyManager::new(TimeStamp::zero()),
-        &runtime,
-        pool("read"),
-        pool("sched"),
-        &Config::default(),
-    );
+    let storage: Storage<_, _, ApiV1> =
+        new_storage(local, detector.clone(), &runtime, pool, &Config::default());
     let acquire = |start| {
-        let mut req = PessimisticLockRequest::default();
-        req.set_context(context.clone());
-        req.set_start_version(start);
-        req.set_for_update_ts(start);
-        req.set_primary_lock(b"k".to_vec());
+        let mut req = requests::pessimistic_lock(["k"], start, start);
+        req.set_lock_ttl(0);
         req.set_wait_timeout(1);
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(b"k".to_vec());
-        req.mut_mutations().push(mutation);
-        let command = AcquirePessimisticLock::try_from(req).unwrap();
-        block_on(storage.sched_txn_command(command, tracker()))
+        block_on(storage.send(context.clone(), req))
     };
     acquire(10).unwrap();
     let late = acquire(20);

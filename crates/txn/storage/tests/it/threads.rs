@@ -12,23 +12,22 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use api_version::ApiV1;
-use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::Stream;
 use interleave::{Thread, point};
 use kv::{Engine, LocalEngine, LocalRegion, SnapshotContext, Subscribed, WriteData, WriteEvent};
-use kvproto_core::kvrpcpb::{self, Op, PrewriteRequest_PessimisticAction as Action};
+use kvproto_core::kvrpcpb::{self, PrewriteRequest_PessimisticAction as Action};
 use lock_manager::{DeadlockListener, Detector, LockManager, WaitFor};
 use mvcc::Error as MvccError;
 use online_config::ReadableDuration;
 use runtime::{Rng, Stepper};
-use storage::{
-    AcquirePessimisticLock, Commit, Config, Error, GetCommand, KeyLocked, Prewrite, Storage,
-    TxnCommand,
-};
+use storage::{Config, Error, KeyLocked, Storage};
+use test_tools::requests;
 use txn_types::{Key, TimeStamp};
 
-use crate::harness::{detector, local_region, tracker};
+use crate::harness::{
+    Client as _, Output, TxnRequest, detector, local_engine, local_region, new_storage,
+};
 
 const CLIENTS: u64 = 3;
 const ADDITIONS: u64 = 3;
@@ -179,19 +178,10 @@ impl Counters {
         let runtime = stepper.runtime();
         let engine = MemEngine::new();
         engine.miss_every([0, 0, 3, 1][seed as usize % 4]);
-        let on_fatal = Arc::new(|reason: &str| panic!("the engine failed: {reason}"));
-        let config = kv::Config::default();
-        let local = LocalEngine::new(engine, region.clone(), &runtime, config, on_fatal);
+        let local = local_engine(engine, region.clone(), &runtime);
         let pool = |name: &str| yatp::Builder::new(name).threads(2).build_stepped(&stepper);
-        let storage = Storage::new(
-            Turning(local),
-            Turning(detector(&runtime)),
-            ConcurrencyManager::new(TimeStamp::zero()),
-            &runtime,
-            pool("read"),
-            pool("sched"),
-            &Config::default(),
-        );
+        let detector = Turning(detector(&runtime));
+        let storage = new_storage(Turning(local), detector, &runtime, pool, &Config::default());
         storage.set_pessimistic_txn(&lock_manager::Config {
             in_memory: seed.is_multiple_of(2),
             wait_for_lock_timeout: ReadableDuration(Duration::from_secs(3600)),
@@ -210,8 +200,8 @@ impl Counters {
         self.last_ts.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    fn call<C: TxnCommand>(&self, command: C) -> Result<C::Output, Error> {
-        wait(self.storage.sched_txn_command(command, tracker()))
+    fn call<R: TxnRequest>(&self, request: R) -> Result<Output<R>, Error> {
+        wait(self.storage.send(self.region.context(), request))
     }
 
     /// Everything that runs on no client's thread, for as long as there are clients.
@@ -228,9 +218,9 @@ impl Counters {
     }
 
     fn get(&self, counter: u64, at: u64) -> Option<u64> {
-        let (ctx, key) = (self.region.context(), Key::from_raw(&key(counter)));
-        let command = GetCommand::new(ctx, key, at.into(), tracker());
-        let get = self.storage.get(command);
+        let get = self
+            .storage
+            .get_at(self.region.context(), &key(counter), at);
         match wait(get) {
             Ok(found) => Some(number(found.map(|entry| entry.value))),
             Err(Error::Mvcc(MvccError::KeyIsLocked(_))) => None,
@@ -264,21 +254,13 @@ impl Counters {
     fn lock(&self, counter: u64, start: u64, force: bool) -> (u64, u64) {
         let mut for_update_ts = start;
         loop {
-            let mut req = kvrpcpb::PessimisticLockRequest::default();
-            req.set_context(self.region.context());
-            req.set_primary_lock(key(counter));
-            req.set_start_version(start);
-            req.set_for_update_ts(for_update_ts);
+            let mut req = requests::pessimistic_lock([key(counter)], start, for_update_ts);
             req.set_lock_ttl(3_000_000);
             req.set_return_values(true);
             if force {
                 req.set_wake_up_mode(kvrpcpb::PessimisticLockWakeUpMode::WakeUpModeForceLock);
             }
-            let mut mutation = kvrpcpb::Mutation::default();
-            mutation.set_op(Op::PessimisticLock);
-            mutation.set_key(key(counter));
-            req.mut_mutations().push(mutation);
-            match self.call(AcquirePessimisticLock::try_from(req).unwrap()) {
+            match self.call(req) {
                 Ok(mut locked) => match locked.keys.remove(0) {
                     KeyLocked::Value(value) => return (number(value), for_update_ts),
                     KeyLocked::WithConflict { value, commit_ts } => {
@@ -302,7 +284,7 @@ impl Counters {
         let mut req = self.prewrite_of((counter, sum), (start, for_update_ts));
         req.set_try_one_pc(one_phase);
         req.set_use_async_commit(!one_phase);
-        let done = match self.call(Prewrite::try_from(req).unwrap()) {
+        let done = match self.call(req) {
             Ok(done) if done.locks.is_empty() => done,
             Ok(_) | Err(Error::Mvcc(MvccError::WriteConflict { .. })) => return None,
             Err(error) => panic!("prewrite: {error}"),
@@ -311,12 +293,8 @@ impl Counters {
             return Some(done.one_pc_commit_ts.into_inner());
         }
         let at = done.min_commit_ts.into_inner();
-        let mut req = kvrpcpb::CommitRequest::default();
-        req.set_context(self.region.context());
-        req.set_start_version(start);
-        req.set_commit_version(at);
-        req.mut_keys().push(key(counter));
-        self.call(Commit::try_from(req).unwrap()).unwrap();
+        self.call(requests::commit([key(counter)], start, at))
+            .unwrap();
         Some(at)
     }
 
@@ -326,16 +304,10 @@ impl Counters {
         (counter, sum): (u64, u64),
         (start, for_update_ts): (u64, u64),
     ) -> kvrpcpb::PrewriteRequest {
-        let mut req = kvrpcpb::PrewriteRequest::default();
-        req.set_context(self.region.context());
-        req.set_start_version(start);
+        let put = requests::put(key(counter), sum.to_string());
+        let mut req = requests::prewrite([put], start);
         req.set_for_update_ts(for_update_ts);
-        req.set_primary_lock(key(counter));
         req.set_lock_ttl(3_000_000);
-        let mut mutation = kvrpcpb::Mutation::default();
-        mutation.set_key(key(counter));
-        mutation.set_value(sum.to_string().into_bytes());
-        req.mut_mutations().push(mutation);
         if for_update_ts > 0 {
             req.mut_pessimistic_actions()
                 .push(Action::DO_PESSIMISTIC_CHECK);
@@ -415,7 +387,7 @@ fn a_lock_that_is_being_written_is_found() {
             let (sum, for_update_ts) = counters.lock(0, start, false);
             locked.store(true, Ordering::SeqCst);
             let prewrite = counters.prewrite_of((0, sum + 1), (start, for_update_ts));
-            let done = counters.call(Prewrite::try_from(prewrite).unwrap());
+            let done = counters.call(prewrite);
             assert!(done.unwrap().locks.is_empty());
             counters.clients.fetch_sub(1, Ordering::SeqCst);
         };
@@ -424,10 +396,8 @@ fn a_lock_that_is_being_written_is_found() {
             while !locked.load(Ordering::SeqCst) {
                 point();
             }
-            let (ctx, ts) = (counters.region.context(), counters.ts().into());
-            let scan = counters
-                .storage
-                .scan_lock(ctx, ts, None, None, 0, tracker());
+            let ctx = counters.region.context();
+            let scan = counters.storage.locks_up_to(ctx, counters.ts());
             found = wait(scan).unwrap();
             counters.clients.fetch_sub(1, Ordering::SeqCst);
         };

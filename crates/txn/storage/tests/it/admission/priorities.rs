@@ -1,12 +1,10 @@
 //! The priority of a request or of its resource group decides its place in the pools.
 
-use std::task::Poll;
-
 use kvproto_core::kvrpcpb::{CommandPri, Context};
-use storage::{CasRequest, Config, Error, RawGetCommand, Readiness, RunConsumer};
+use storage::{CasRequest, Config, Error, RawGetCommand};
 
 use super::Scene;
-use crate::harness::tracker;
+use crate::harness::{Succeeds, tracker};
 
 #[test]
 fn read_queues_only_behind_resource_groups_of_at_least_its_priority() {
@@ -67,31 +65,16 @@ fn priorities_of_requests_reach_the_pools() {
     }
 }
 
-/// A consumer that accepts every result.
-struct Anything;
-
-impl RunConsumer<Option<Vec<u8>>> for Anything {
-    fn poll_room(&mut self, _: &mut std::task::Context<'_>) -> Poll<Readiness> {
-        Poll::Ready(Readiness::Free)
-    }
-
-    fn consume(&mut self, result: storage::Result<Option<Vec<u8>>>) {
-        result.unwrap();
-    }
-}
-
 #[test]
 fn a_run_is_as_urgent_as_the_most_urgent_of_its_gets() {
     use CommandPri::{High, Low, Normal};
     let scene = Scene::new(1, &Config::default());
     let before = scene.get(|_| {});
-    let gets = [Low, High].map(|priority| RawGetCommand {
-        ctx: scene.context(|ctx| ctx.set_priority(priority)),
-        cf: String::new(),
-        key: b"k".to_vec(),
-        tracker: tracker(),
+    let gets = [Low, High].map(|priority| {
+        let ctx = scene.context(|ctx| ctx.set_priority(priority));
+        RawGetCommand::new(ctx, b"k".to_vec(), tracker())
     });
-    scene.storage.raw_get_run(gets.into(), Anything);
+    scene.storage.raw_get_run(gets.into(), Succeeds);
     scene.stepper.block_on(before).unwrap();
     scene.stepper.run_until_stalled();
     // One snapshot for the run, taken for its first get.

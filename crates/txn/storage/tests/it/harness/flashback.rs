@@ -8,41 +8,42 @@ use engine_traits::{Cf, Peekable};
 use kv::{Engine, LocalRegion};
 use kvproto_core::{kvrpcpb, metapb, raft_serverpb};
 use protobuf::Message;
-use storage::{Config, Flashback, PrepareFlashback, Result};
+use storage::{Config, Result};
 
 use super::parse::Call;
-use super::world::{World, local_region, tracker};
+use super::requests::ok;
+use super::world::{World, local_region};
 
 type Lines = Vec<String>;
+
+/// The timestamps that both requests of a flashback carry.
+#[derive(Clone, Copy)]
+pub(crate) struct FlashbackTxn {
+    pub(crate) start_ts: u64,
+    pub(crate) version: u64,
+}
+
+impl FlashbackTxn {
+    pub(crate) fn prepare_request(self) -> kvrpcpb::PrepareFlashbackToVersionRequest {
+        let mut req = kvrpcpb::PrepareFlashbackToVersionRequest::default();
+        req.set_start_ts(self.start_ts);
+        req.set_version(self.version);
+        req
+    }
+
+    pub(crate) fn flashback_request(self, commit_ts: u64) -> kvrpcpb::FlashbackToVersionRequest {
+        let mut req = kvrpcpb::FlashbackToVersionRequest::default();
+        req.set_start_ts(self.start_ts);
+        req.set_version(self.version);
+        req.set_commit_ts(commit_ts);
+        req
+    }
+}
 
 impl<F: KvFormat> World<MemEngine, F> {
     /// Returns the store after a crash and a restart.
     pub(crate) fn killed(&self, seed: u64) -> Self {
         Self::in_format(self.engine.crash_torn(seed), seed, &Config::default())
-    }
-
-    pub(crate) fn prepare_request(
-        &self,
-        (start, version): (u64, u64),
-    ) -> kvrpcpb::PrepareFlashbackToVersionRequest {
-        let mut req = kvrpcpb::PrepareFlashbackToVersionRequest::default();
-        req.set_context(self.context());
-        req.set_start_ts(start);
-        req.set_version(version);
-        req
-    }
-
-    pub(crate) fn flashback_request(
-        &self,
-        (start, version): (u64, u64),
-        commit: u64,
-    ) -> kvrpcpb::FlashbackToVersionRequest {
-        let mut req = kvrpcpb::FlashbackToVersionRequest::default();
-        req.set_context(self.context());
-        req.set_start_ts(start);
-        req.set_version(version);
-        req.set_commit_ts(commit);
-        req
     }
 
     pub(super) fn flashback_call(&self, call: &Call) -> Option<Result<Lines>> {
@@ -57,27 +58,24 @@ impl<F: KvFormat> World<MemEngine, F> {
             return None;
         }
         let start_ts = call.ts("start");
-        let at = (start_ts.into_inner(), call.number("version"));
+        let txn = FlashbackTxn {
+            start_ts: start_ts.into_inner(),
+            version: call.number("version"),
+        };
         let engine = self.storage.engine();
         let done = |result: kv::Result<()>| result.map_err(storage::Error::from);
         let result = match call.name.as_str() {
             "prepare-flashback" => {
-                let mut req = self.prepare_request(at);
-                req.set_context(self.context_of(call));
+                let mut req = txn.prepare_request();
                 req.set_start_key(call.bytes("from"));
                 req.set_end_key(call.bytes("to"));
-                PrepareFlashback::try_from(req).and_then(|command| {
-                    self.run(self.storage.sched_txn_command(command, tracker()))
-                })
+                return Some(self.txn(self.context_of(call), req, |()| ok()));
             }
             "flashback" => {
-                let mut req = self.flashback_request(at, call.number("commit"));
-                req.set_context(self.context_of(call));
+                let mut req = txn.flashback_request(call.number("commit"));
                 req.set_start_key(call.bytes("from"));
                 req.set_end_key(call.bytes("to"));
-                Flashback::try_from(req).and_then(|command| {
-                    self.run(self.storage.sched_txn_command(command, tracker()))
-                })
+                return Some(self.txn(self.context_of(call), req, |()| ok()));
             }
             "region-flashback" => {
                 done(self.run(engine.prepare_flashback(self.context(), start_ts)))

@@ -1,6 +1,8 @@
-//! The test harness: a storage over the in-memory engine under a stepper, and the script
-//! interpreter.
+//! The test harness: a storage over the in-memory engine under a stepper, a client for any
+//! storage, and the script interpreter.
 
+mod client;
+mod consumers;
 mod flashback;
 mod parse;
 mod pessimistic;
@@ -9,5 +11,8 @@ mod requests;
 mod show;
 mod world;
 
+pub(crate) use client::{ALL_KEYS, Client, Output, Response, TxnRequest};
+pub(crate) use consumers::{Results, Succeeds};
+pub(crate) use flashback::FlashbackTxn;
 pub(crate) use parse::Call;
-pub(crate) use world::{World, detector, local_region, tracker};
+pub(crate) use world::{World, detector, local_engine, local_region, new_storage, tracker};

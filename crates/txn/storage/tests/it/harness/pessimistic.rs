@@ -13,10 +13,12 @@ use kv::in_memory_locks::LockTableLimits;
 use kv::{Engine, Snapshot as _, SnapshotContext};
 use kvproto_core::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
 use online_config::ReadableDuration;
-use storage::{AcquirePessimisticLock, KeyLocked, PessimisticLocked, PessimisticRollback, Result};
+use storage::{AcquirePessimisticLock, KeyLocked, PessimisticLocked, Result};
+use test_tools::requests;
 use txn_types::Key;
 
 use super::parse::{Call, parse_key};
+use super::requests::{lines, ok};
 use super::show;
 use super::world::{World, tracker};
 
@@ -33,15 +35,11 @@ impl<F: KvFormat> World<MemEngine, F> {
                 Ok(vec!["ok".to_owned()])
             }
             "pessimistic-rollback" => {
-                let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-                req.set_context(self.context());
-                req.set_start_version(call.number("start"));
-                req.set_for_update_ts(call.number("for-update"));
-                req.set_keys(call.keys("keys").into());
-                PessimisticRollback::try_from(req).and_then(|command| {
-                    self.run(self.storage.sched_txn_command(command, tracker()))
-                        .map(|()| vec!["ok".to_owned()])
-                })
+                let keys = call.keys("keys");
+                let for_update_ts = call.number("for-update");
+                let request =
+                    requests::pessimistic_rollback(keys, call.number("start"), for_update_ts);
+                self.txn(self.context(), request, |()| ok())
             }
             "waits" => Ok(self.waits()),
             "memory" => Ok(self.memory()),
@@ -76,8 +74,10 @@ impl<F: KvFormat> World<MemEngine, F> {
         let Some(name) = call.text("as") else {
             return self.run(response).map(locked);
         };
-        let lines =
-            response.map(|response| response.map(locked).unwrap_or_else(|e| vec![error(&e)]));
+        let lines = response.map(|response| match response {
+            Ok(response) => locked(response),
+            Err(error) => vec![show::error(&error)],
+        });
         let mut pending = self.pending.borrow_mut();
         pending.push((name.to_owned(), self.start(lines)));
         self.stepper.run_until_stalled();
@@ -149,10 +149,7 @@ impl<F: KvFormat> World<MemEngine, F> {
                     false
                 }
             });
-        if out.is_empty() {
-            out.push("nothing".to_owned());
-        }
-        out
+        lines(out)
     }
 
     fn waits(&self) -> Lines {
@@ -194,16 +191,8 @@ impl<F: KvFormat> World<MemEngine, F> {
             format!("{}{conflict}", show::lock_info(&lock.into_lock_info(raw)))
         };
         let locks = table.scan(None, None, |_, _| true, usize::MAX).unwrap();
-        let mut out: Lines = locks.into_iter().map(line).collect();
-        if out.is_empty() {
-            out.push("nothing".to_owned());
-        }
-        out
+        lines(locks.into_iter().map(line).collect())
     }
-}
-
-fn error(error: &storage::Error) -> String {
-    show::error(error)
 }
 
 fn locked(locked: PessimisticLocked) -> Lines {

@@ -3,7 +3,7 @@
 use api_version::KvFormat;
 use engine_mem::MemEngine;
 use kvproto_core::kvrpcpb;
-use storage::{Flush, Result};
+use storage::Result;
 use txn_types::Key;
 
 use super::parse::Call;
@@ -14,13 +14,18 @@ use super::world::{World, tracker};
 impl<F: KvFormat> World<MemEngine, F> {
     pub(super) fn pipelined_call(&self, call: &Call) -> Option<Result<Vec<String>>> {
         Some(match call.name.as_str() {
-            "flush" => self.txn::<Flush, _>(self.flush(call), |locks| {
-                if locks.is_empty() {
-                    return ok();
-                }
-                let locked = |lock| format!("KeyIsLocked {}", show::lock_info(lock));
-                lines(locks.iter().map(locked).collect())
-            }),
+            "flush" => {
+                let mut ctx = self.context();
+                ctx.set_txn_source(call.number("source"));
+
+                self.txn(ctx, Self::flush(call), |locks| {
+                    if locks.is_empty() {
+                        return ok();
+                    }
+                    let locked = |lock| format!("KeyIsLocked {}", show::lock_info(lock));
+                    lines(locks.iter().map(locked).collect())
+                })
+            }
             "buffer-batch-get" => {
                 let keys = call.keys("keys");
                 let keys = keys.iter().map(|key| Key::from_raw(key)).collect();
@@ -35,11 +40,8 @@ impl<F: KvFormat> World<MemEngine, F> {
         })
     }
 
-    fn flush(&self, call: &Call) -> kvrpcpb::FlushRequest {
+    fn flush(call: &Call) -> kvrpcpb::FlushRequest {
         let mut req = kvrpcpb::FlushRequest::default();
-        let mut ctx = self.context();
-        ctx.set_txn_source(call.number("source"));
-        req.set_context(ctx);
         req.set_start_ts(call.number("start"));
         req.set_primary_key(call.bytes("primary"));
         req.set_generation(call.number("generation"));

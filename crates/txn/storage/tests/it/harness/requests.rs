@@ -7,14 +7,15 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine};
 use kvproto_core::kvrpcpb;
 use storage::{
-    BatchRollback, CasRequest, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit,
-    Error, GetCommand, Prewrite, RawGetCommand, RawScanRequest, ResolveLock, Result, ScanOptions,
-    SecondaryLocksStatus, TxnCommand, TxnHeartBeat, TxnStatus,
+    CasRequest, CleanupResult, GetCommand, RawGetCommand, RawScanRequest, Result, ScanOptions,
+    SecondaryLocksStatus, TxnStatus,
 };
+use test_tools::requests;
 use txn_types::{
     Key, LastChange, Lock, LockType, Protected, SharedLocks, TimeStamp, Write, WriteType,
 };
 
+use super::client::{Output, TxnRequest};
 use super::parse::{Call, parse_key, parse_ts};
 use super::show;
 use super::world::{World, tracker};
@@ -36,8 +37,14 @@ impl<F: KvFormat> World<MemEngine, F> {
     }
 
     fn txn_call(&self, call: &Call) -> Option<Result<Lines>> {
+        let mut ctx = self.context();
+        if call.name == "prewrite" {
+            ctx.set_txn_source(call.number("source"));
+            ctx.set_is_retry_request(call.flag("retry"));
+        }
+
         Some(match call.name.as_str() {
-            "prewrite" => self.txn::<Prewrite, _>(self.prewrite(call), |result| {
+            "prewrite" => self.txn(ctx, Self::prewrite(call), |result| {
                 let mut out: Lines = result
                     .locks
                     .iter()
@@ -53,20 +60,22 @@ impl<F: KvFormat> World<MemEngine, F> {
                 }
                 if out.is_empty() { ok() } else { out }
             }),
-            "commit" => self.txn::<Commit, _>(self.commit(call), |at| {
+            "commit" => self.txn(ctx, Self::commit(call), |at| {
                 vec![format!("committed {}", show::ts(at))]
             }),
-            "rollback" => self.txn::<BatchRollback, _>(self.rollback(call), |()| ok()),
-            "cleanup" => self.txn::<Cleanup, _>(self.cleanup(call), |result| match result {
+            "rollback" => {
+                let request = requests::rollback(call.keys("keys"), call.number("start"));
+                self.txn(ctx, request, |()| ok())
+            }
+            "cleanup" => self.txn(ctx, Self::cleanup(call), |result| match result {
                 CleanupResult::RolledBack => ok(),
                 CleanupResult::Committed(at) => vec![format!("committed {}", show::ts(at))],
             }),
-            "status" => self.txn::<CheckTxnStatus, _>(self.status(call), |s| vec![status(s)]),
-            "heartbeat" => {
-                self.txn::<TxnHeartBeat, _>(self.heartbeat(call), |ttl| vec![format!("ttl={ttl}")])
-            }
-            "secondary-locks" => self.txn::<CheckSecondaryLocks, _>(
-                self.secondary_locks(call),
+            "status" => self.txn(ctx, Self::status(call), |s| vec![status(s)]),
+            "heartbeat" => self.txn(ctx, Self::heartbeat(call), |ttl| vec![format!("ttl={ttl}")]),
+            "secondary-locks" => self.txn(
+                ctx,
+                requests::check_secondary_locks(call.keys("keys"), call.number("start")),
                 |status| match status {
                     SecondaryLocksStatus::Locked(locks) => {
                         lines(locks.iter().map(show::lock_info).collect())
@@ -77,30 +86,24 @@ impl<F: KvFormat> World<MemEngine, F> {
                     SecondaryLocksStatus::RolledBack => vec!["rolled back".to_owned()],
                 },
             ),
-            "resolve" => self.txn::<ResolveLock, _>(self.resolve(call), |()| ok()),
+            "resolve" => self.txn(ctx, Self::resolve(call), |()| ok()),
             _ => return None,
         })
     }
 
-    pub(super) fn txn<C, Req>(
+    pub(super) fn txn<R: TxnRequest>(
         &self,
-        req: Req,
-        format_output: impl FnOnce(C::Output) -> Lines,
-    ) -> Result<Lines>
-    where
-        C: TxnCommand + TryFrom<Req, Error = Error>,
-    {
-        let command = C::try_from(req)?;
+        ctx: kvrpcpb::Context,
+        request: R,
+        format_output: impl FnOnce(Output<R>) -> Lines,
+    ) -> Result<Lines> {
+        let command = request.into_command(ctx)?;
         self.run(self.storage.sched_txn_command(command, tracker()))
             .map(format_output)
     }
 
-    fn prewrite(&self, call: &Call) -> kvrpcpb::PrewriteRequest {
+    fn prewrite(call: &Call) -> kvrpcpb::PrewriteRequest {
         let mut req = kvrpcpb::PrewriteRequest::default();
-        let mut ctx = self.context();
-        ctx.set_txn_source(call.number("source"));
-        ctx.set_is_retry_request(call.flag("retry"));
-        req.set_context(ctx);
         req.set_start_version(call.number("start"));
         req.set_primary_lock(call.bytes("primary"));
         req.set_lock_ttl(call.text("ttl").map_or(3000, |_| call.number("ttl")));
@@ -121,20 +124,9 @@ impl<F: KvFormat> World<MemEngine, F> {
         req
     }
 
-    fn secondary_locks(&self, call: &Call) -> kvrpcpb::CheckSecondaryLocksRequest {
-        let mut req = kvrpcpb::CheckSecondaryLocksRequest::default();
-        req.set_context(self.context());
-        req.set_start_version(call.number("start"));
-        req.set_keys(call.keys("keys").into());
-        req
-    }
-
-    fn commit(&self, call: &Call) -> kvrpcpb::CommitRequest {
-        let mut req = kvrpcpb::CommitRequest::default();
-        req.set_context(self.context());
-        req.set_start_version(call.number("start"));
-        req.set_commit_version(call.number("commit"));
-        req.set_keys(call.keys("keys").into());
+    fn commit(call: &Call) -> kvrpcpb::CommitRequest {
+        let keys = call.keys("keys");
+        let mut req = requests::commit(keys, call.number("start"), call.number("commit"));
         req.set_commit_role(match call.text("role") {
             None => kvrpcpb::CommitRole::Unknown,
             Some("primary") => kvrpcpb::CommitRole::Primary,
@@ -144,30 +136,19 @@ impl<F: KvFormat> World<MemEngine, F> {
         req
     }
 
-    fn rollback(&self, call: &Call) -> kvrpcpb::BatchRollbackRequest {
-        let mut req = kvrpcpb::BatchRollbackRequest::default();
-        req.set_context(self.context());
-        req.set_start_version(call.number("start"));
-        req.set_keys(call.keys("keys").into());
-        req
-    }
-
-    fn cleanup(&self, call: &Call) -> kvrpcpb::CleanupRequest {
+    fn cleanup(call: &Call) -> kvrpcpb::CleanupRequest {
         let mut req = kvrpcpb::CleanupRequest::default();
-        req.set_context(self.context());
         req.set_key(call.bytes("key"));
         req.set_start_version(call.number("start"));
         req.set_current_ts(call.number("current"));
         req
     }
 
-    fn status(&self, call: &Call) -> kvrpcpb::CheckTxnStatusRequest {
-        let mut req = kvrpcpb::CheckTxnStatusRequest::default();
-        req.set_context(self.context());
-        req.set_primary_key(call.bytes("primary"));
-        req.set_lock_ts(call.number("lock"));
+    fn status(call: &Call) -> kvrpcpb::CheckTxnStatusRequest {
+        let primary = call.bytes("primary");
+        let mut req =
+            requests::check_txn_status(primary, call.number("lock"), call.number("current"));
         req.set_caller_start_ts(call.number("caller"));
-        req.set_current_ts(call.number("current"));
         req.set_rollback_if_not_exist(call.flag("rollback-if-missing"));
         req.set_force_sync_commit(call.flag("force-sync"));
         req.set_resolving_pessimistic_lock(call.flag("resolving-pessimistic"));
@@ -175,21 +156,15 @@ impl<F: KvFormat> World<MemEngine, F> {
         req
     }
 
-    fn heartbeat(&self, call: &Call) -> kvrpcpb::TxnHeartBeatRequest {
-        let mut req = kvrpcpb::TxnHeartBeatRequest::default();
-        req.set_context(self.context());
-        req.set_primary_lock(call.bytes("primary"));
-        req.set_start_version(call.number("start"));
-        req.set_advise_lock_ttl(call.number("ttl"));
+    fn heartbeat(call: &Call) -> kvrpcpb::TxnHeartBeatRequest {
+        let primary = call.bytes("primary");
+        let mut req = requests::heartbeat(primary, call.number("start"), call.number("ttl"));
         req.set_min_commit_ts(call.number("min-commit"));
         req
     }
 
-    fn resolve(&self, call: &Call) -> kvrpcpb::ResolveLockRequest {
-        let mut req = kvrpcpb::ResolveLockRequest::default();
-        req.set_context(self.context());
-        req.set_start_version(call.number("start"));
-        req.set_commit_version(call.number("commit"));
+    fn resolve(call: &Call) -> kvrpcpb::ResolveLockRequest {
+        let mut req = requests::resolve_lock(call.number("start"), call.number("commit"));
         req.set_keys(call.keys("keys").into());
         for pair in call
             .text("txns")
@@ -551,10 +526,7 @@ fn pair(line: &str) -> (Vec<u8>, Vec<u8>) {
 
 fn range(line: &str) -> kvrpcpb::KeyRange {
     let (start, end) = pair(line);
-    let mut range = kvrpcpb::KeyRange::default();
-    range.set_start_key(start);
-    range.set_end_key(end);
-    range
+    requests::range(start, end)
 }
 
 /// Returns the assertion level of the call.

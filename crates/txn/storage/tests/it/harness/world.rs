@@ -17,12 +17,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv::{Engine, LocalEngine, LocalRegion, SnapshotContext};
 use kvproto_core::kvrpcpb;
-use lock_manager::{Detector, DetectorLimits};
-use runtime::Stepper;
+use lock_manager::{Detector, DetectorLimits, LockManager};
+use runtime::{Runtime, Stepper};
 use storage::{CausalTs, Config, Storage, TsoSource, expiry_filter};
+use test_tools::requests::Keys;
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
+use super::client::{Client as _, Output, Response, TxnRequest};
 use super::flashback::stored_region;
 use super::show;
 
@@ -56,26 +58,12 @@ impl<K: KvEngine, F: KvFormat> World<K, F> {
         let stepper = Stepper::new(seed);
         let runtime = stepper.runtime();
         let region = stored_region(&engine);
-        let local = LocalEngine::new(
-            engine.clone(),
-            region.clone(),
-            &runtime,
-            kv::Config::default(),
-            Arc::new(|reason: &str| panic!("the engine failed: {reason}")),
-        );
+        let local = local_engine(engine.clone(), region.clone(), &runtime);
         if let Some(filter) = expiry_filter::<F>(&stepper.clock()) {
             local.filter_compactions(Cf::Default, filter).unwrap();
         }
         let pool = |name: &str| yatp::Builder::new(name).threads(2).build_stepped(&stepper);
-        let mut storage = Storage::new(
-            local,
-            detector(&runtime),
-            ConcurrencyManager::new(TimeStamp::zero()),
-            &runtime,
-            pool("read"),
-            pool("sched"),
-            config,
-        );
+        let mut storage = new_storage(local, detector(&runtime), &runtime, pool, config);
         if F::HAS_VERSIONS {
             storage = storage.with_causal_ts(CausalTs::new(oracle(), &runtime));
         }
@@ -101,6 +89,42 @@ impl<K: KvEngine, F: KvFormat> World<K, F> {
     /// Runs a future to its end.
     pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> T {
         self.stepper.block_on(future)
+    }
+
+    /// Submits a request to the scheduler.
+    pub(crate) fn send<R: TxnRequest>(&self, request: R) -> Response<Output<R>> {
+        self.storage.send(self.context(), request)
+    }
+
+    /// Submits a request to the scheduler, and waits for its response.
+    pub(crate) fn execute<R: TxnRequest>(&self, request: R) -> storage::Result<Output<R>> {
+        self.run(self.send(request))
+    }
+
+    /// Writes a raw key, and waits until that has succeeded.
+    pub(crate) fn put_raw(&self, key: &[u8], value: &[u8]) {
+        let put = self.storage.put_raw(self.context(), key, value);
+        self.run(put).unwrap();
+    }
+
+    /// Returns the timestamp at which a transaction has committed `keys`. Panics unless it is the
+    /// same for all of them.
+    pub(crate) async fn commit_ts_of(&self, start_ts: u64, keys: impl Keys) -> Option<u64> {
+        let mut commits = Vec::new();
+        for key in keys {
+            let key = Key::from_raw(key.as_ref());
+            let info = self.storage.mvcc_by_key(self.context(), key, tracker());
+            let info = info.await.unwrap();
+
+            let own = info.get_writes().iter().find(|write| {
+                write.get_start_ts() == start_ts && write.get_field_type() != kvrpcpb::Op::Rollback
+            });
+            commits.push(own.map(kvrpcpb::MvccWrite::get_commit_ts));
+        }
+
+        let is_atomic = commits.iter().all(|commit_ts| *commit_ts == commits[0]);
+        assert!(is_atomic, "{start_ts} is partly committed: {commits:?}");
+        commits[0]
     }
 
     /// Spawns a future, as a server does. It makes progress whenever the stepper runs.
@@ -182,6 +206,35 @@ impl<F: KvFormat> World<MemEngine, F> {
     }
 }
 
+/// Returns an engine with one region, which fails the test on a fatal error.
+pub(crate) fn local_engine<K: KvEngine>(
+    engine: K,
+    region: LocalRegion,
+    runtime: &Runtime,
+) -> LocalEngine<K> {
+    let on_fatal = Arc::new(|reason: &str| panic!("the engine failed: {reason}"));
+    LocalEngine::new(engine, region, runtime, kv::Config::default(), on_fatal)
+}
+
+/// Returns a storage with the pools that `pool` builds for the names `"read"` and `"sched"`.
+pub(crate) fn new_storage<E: Engine, L: LockManager, F: KvFormat>(
+    engine: E,
+    lock_manager: L,
+    runtime: &Runtime,
+    pool: impl Fn(&str) -> yatp::Pool,
+    config: &Config,
+) -> Storage<E, L, F> {
+    Storage::new(
+        engine,
+        lock_manager,
+        ConcurrencyManager::new(TimeStamp::zero()),
+        runtime,
+        pool("read"),
+        pool("sched"),
+        config,
+    )
+}
+
 /// A timestamp oracle that counts.
 fn oracle() -> TsoSource {
     let last = AtomicU64::new(0);
@@ -203,7 +256,7 @@ pub(crate) fn tracker() -> TrackerHandle {
 }
 
 /// The detector of the only store.
-pub(crate) fn detector(runtime: &runtime::Runtime) -> Detector {
+pub(crate) fn detector(runtime: &Runtime) -> Detector {
     let limits = DetectorLimits {
         wait_ttl: Duration::from_secs(1),
         max_graph_bytes: 64 << 20,

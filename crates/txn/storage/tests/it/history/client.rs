@@ -11,16 +11,14 @@ use engine_traits::KvEngine;
 use kvproto_core::kvrpcpb::{self, PrewriteRequest_PessimisticAction as Action};
 use mvcc::{Error as MvccError, WriteConflictReason};
 use runtime::{Rng, Runtime};
-use storage::{
-    AcquirePessimisticLock, BatchRollback, Commit, Error, GetCommand, KeyLocked,
-    PessimisticRollback, Prewrite, TxnCommand, TxnHeartBeat,
-};
-use txn_types::{Key, TimeStamp};
+use storage::{Error, KeyLocked};
+use test_tools::requests;
+use txn_types::TimeStamp;
 
 use super::pipelined::Flushes;
 use super::record::{CommitMode, LockMode, RawKey, RawValue, Read, Reported, Txn};
 use super::resolve::Resolved;
-use crate::harness::{World, tracker};
+use crate::harness::{ALL_KEYS, Client as _, Output, TxnRequest, World};
 
 /// How long a lock is respected.
 pub(super) const TTL_MS: u64 = 3_000;
@@ -99,18 +97,26 @@ impl<K: KvEngine> Clients<'_, K> {
         self.runtime.timer.sleep(pause).await;
     }
 
-    /// Sends a command. A client that dies goes before, while or after it is carried out.
-    pub(super) async fn call<C: TxnCommand>(
+    /// Sends a request. A client that dies goes before, while or after it is carried out.
+    pub(super) async fn call<R: TxnRequest>(
         &self,
-        command: C,
-    ) -> Result<Result<C::Output, Error>, Died> {
+        request: R,
+    ) -> Result<Result<Output<R>, Error>, Died> {
+        self.call_in(self.world.context(), request).await
+    }
+
+    async fn call_in<R: TxnRequest>(
+        &self,
+        ctx: kvrpcpb::Context,
+        request: R,
+    ) -> Result<Result<Output<R>, Error>, Died> {
         self.pause(3).await;
         let deaths = self.deaths.get();
         let dies = deaths > 0 && self.rng.chance(1, deaths);
         if dies && self.rng.chance(1, 4) {
             return Err(Died);
         }
-        let response = self.world.storage.sched_txn_command(command, tracker());
+        let response = self.world.storage.send(ctx, request);
         if !dies {
             return Ok(response.await);
         }
@@ -142,12 +148,7 @@ impl<K: KvEngine> Clients<'_, K> {
         loop {
             let mut ctx = self.world.context();
             ctx.set_resolved_locks(passed.clone());
-            let key = Key::from_raw(key);
-            let get =
-                self.world
-                    .storage
-                    .get(GetCommand::new(ctx, key, TimeStamp::new(ts), tracker()));
-            match get.await {
+            match self.world.storage.get_at(ctx, key, ts).await {
                 Ok(found) => return found.map(|entry| entry.value),
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => {
                     match self.resolve(&lock, ts).await {
@@ -181,10 +182,7 @@ impl<K: KvEngine> Clients<'_, K> {
         let primary = open.primary.get_or_insert_with(|| key.to_vec()).clone();
         loop {
             let request = self.lock_request(open, key, &primary);
-            let response = self
-                .call(AcquirePessimisticLock::try_from(request).unwrap())
-                .await?;
-            match response {
+            match self.call(request).await? {
                 Ok(locked) => {
                     let [reported] = <[KeyLocked; 1]>::try_from(locked.keys).unwrap();
                     let (value, at) = match reported {
@@ -227,11 +225,8 @@ impl<K: KvEngine> Clients<'_, K> {
         key: &[u8],
         primary: &[u8],
     ) -> kvrpcpb::PessimisticLockRequest {
-        let mut req = kvrpcpb::PessimisticLockRequest::default();
-        req.set_context(self.world.context());
+        let mut req = requests::pessimistic_lock([key], open.txn.start, open.for_update_ts);
         req.set_primary_lock(primary.to_vec());
-        req.set_start_version(open.txn.start);
-        req.set_for_update_ts(open.for_update_ts);
         req.set_lock_ttl(TTL_MS);
         req.set_wait_timeout(WAIT_MS);
         req.set_is_first_lock(open.locked.is_empty());
@@ -239,10 +234,6 @@ impl<K: KvEngine> Clients<'_, K> {
         if open.txn.locking == LockMode::ForceLock {
             req.set_wake_up_mode(kvrpcpb::PessimisticLockWakeUpMode::WakeUpModeForceLock);
         }
-        let mut mutation = kvrpcpb::Mutation::default();
-        mutation.set_op(kvrpcpb::Op::PessimisticLock);
-        mutation.set_key(key.to_vec());
-        req.mut_mutations().push(mutation);
         req
     }
 
@@ -253,15 +244,11 @@ impl<K: KvEngine> Clients<'_, K> {
         let Some(primary) = open.primary.clone().filter(|_| has_locks) else {
             return Ok(());
         };
-        let mut req = kvrpcpb::TxnHeartBeatRequest::default();
-        req.set_context(self.world.context());
-        req.set_primary_lock(primary);
-        req.set_start_version(open.txn.start);
-        req.set_advise_lock_ttl(2 * TTL_MS);
+        let mut req = requests::heartbeat(primary, open.txn.start, 2 * TTL_MS);
         if generation > 0 {
             req.set_min_commit_ts(self.ts());
         }
-        match self.call(TxnHeartBeat::try_from(req).unwrap()).await? {
+        match self.call(req).await? {
             // Another client has rolled it back, which its next step will show.
             Ok(_) | Err(Error::Mvcc(MvccError::TxnNotFound { .. })) => Ok(()),
             Err(error) => panic!("heartbeat: {error}"),
@@ -271,16 +258,11 @@ impl<K: KvEngine> Clients<'_, K> {
     /// Undoes what a transaction has done.
     async fn give_up(&self, open: &Open) -> Result<(), Died> {
         if !open.locked.is_empty() {
-            let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-            req.set_context(self.world.context());
-            req.set_start_version(open.txn.start);
-            req.set_for_update_ts(u64::MAX - 1);
+            let mut req = requests::pessimistic_rollback(ALL_KEYS, open.txn.start, u64::MAX - 1);
             if self.rng.chance(1, 2) {
                 req.set_keys(open.locked.keys().cloned().collect());
             }
-            self.call(PessimisticRollback::try_from(req).unwrap())
-                .await?
-                .unwrap();
+            self.call(req).await?.unwrap();
         }
         Ok(())
     }
@@ -291,11 +273,7 @@ impl<K: KvEngine> Clients<'_, K> {
         keys: &BTreeSet<RawKey>,
     ) -> Result<Reported, Died> {
         self.give_up(open).await?;
-        let mut req = kvrpcpb::BatchRollbackRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(open.txn.start);
-        req.set_keys(keys.iter().cloned().collect());
-        match self.call(BatchRollback::try_from(req).unwrap()).await? {
+        match self.call(requests::rollback(keys, open.txn.start)).await? {
             Ok(()) => Ok(Reported::Failed),
             Err(error) => panic!("rollback of {:?}: {error}", open.txn),
         }
@@ -306,7 +284,7 @@ impl<K: KvEngine> Clients<'_, K> {
         let keys: BTreeSet<RawKey> = open.txn.writes.keys().cloned().collect();
         let part: Vec<RawKey> = keys.iter().cloned().collect();
         let request = self.prewrite_request(open, &part[0], &part);
-        match self.call(Prewrite::try_from(request).unwrap()).await? {
+        match self.call(request).await? {
             Ok(_) | Err(Error::Mvcc(MvccError::WriteConflict { .. })) => {}
             Err(error) => panic!("prewrite of {:?}: {error}", open.txn),
         }
@@ -357,9 +335,8 @@ impl<K: KvEngine> Clients<'_, K> {
         }
         if asynchronous {
             // It is committed; the rest is only tidying up.
-            let _ = self
-                .commit_keys(open.txn.start, commit_ts, keys.iter().cloned().collect())
-                .await;
+            let commit = requests::commit(&keys, open.txn.start, commit_ts);
+            let _ = self.call(commit).await;
             return Ok(Reported::Committed(commit_ts));
         }
         self.commit(open, &primary, &keys).await
@@ -374,13 +351,11 @@ impl<K: KvEngine> Clients<'_, K> {
         let start = open.txn.start;
         let commit_ts = loop {
             let commit_ts = self.ts();
-            match self
-                .commit_keys(start, commit_ts, vec![primary.clone()])
-                .await?
-            {
+            let commit = requests::commit([primary], start, commit_ts);
+            match self.call(commit.clone()).await? {
                 // The response was lost.
                 Ok(_) if self.rng.chance(1, 8) => {
-                    let again = self.commit_keys(start, commit_ts, vec![primary.clone()]);
+                    let again = self.call(commit);
                     assert!(again.await?.is_ok(), "commit of {:?} once more", open.txn);
                     break commit_ts;
                 }
@@ -398,25 +373,11 @@ impl<K: KvEngine> Clients<'_, K> {
         let forgets = self.deaths.get() > 0 && self.rng.chance(1, 6);
         if !rest.is_empty() && !forgets {
             // A client that dies here is committed all the same.
-            if let Ok(Err(error)) = self.commit_keys(start, commit_ts, rest).await {
+            if let Ok(Err(error)) = self.call(requests::commit(rest, start, commit_ts)).await {
                 panic!("commit of secondaries of {:?}: {error}", open.txn);
             }
         }
         Ok(Reported::Committed(commit_ts))
-    }
-
-    async fn commit_keys(
-        &self,
-        start: u64,
-        commit: u64,
-        keys: Vec<RawKey>,
-    ) -> Result<Result<TimeStamp, Error>, Died> {
-        let mut req = kvrpcpb::CommitRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(start);
-        req.set_commit_version(commit);
-        req.set_keys(keys.into());
-        self.call(Commit::try_from(req).unwrap()).await
     }
 
     async fn prewrite(
@@ -439,13 +400,13 @@ impl<K: KvEngine> Clients<'_, K> {
         // Now and then it asks for the impossible, and has to do with two phases.
         let window = if self.rng.chance(1, 8) { 1 } else { 10 << 18 };
         req.set_max_commit_ts(self.ts() + window);
+        let mut ctx = self.world.context();
         loop {
-            let sent = Prewrite::try_from(req.clone()).unwrap();
             let again = self.rng.chance(1, 8);
-            match self.call(sent).await? {
-                Ok(_) if again && !req.get_context().get_is_retry_request() => {
+            match self.call_in(ctx.clone(), req.clone()).await? {
+                Ok(_) if again && !ctx.get_is_retry_request() => {
                     // The response was lost.
-                    req.mut_context().set_is_retry_request(true);
+                    ctx.set_is_retry_request(true);
                 }
                 Ok(done) if done.locks.is_empty() => {
                     let one_phase = done.one_pc_commit_ts.into_inner();
@@ -482,7 +443,6 @@ impl<K: KvEngine> Clients<'_, K> {
         part: &[RawKey],
     ) -> kvrpcpb::PrewriteRequest {
         let mut req = kvrpcpb::PrewriteRequest::default();
-        req.set_context(self.world.context());
         req.set_start_version(open.txn.start);
         req.set_primary_lock(primary.clone());
         req.set_lock_ttl(TTL_MS);
@@ -496,13 +456,10 @@ impl<K: KvEngine> Clients<'_, K> {
             false => open.for_update_ts.max(open.txn.start) + 1,
         });
         for (index, key) in part.iter().enumerate() {
-            let mut mutation = kvrpcpb::Mutation::default();
-            mutation.set_key(key.clone());
-            match open.txn.writes.get(key) {
-                Some(value) => mutation.set_value(value.clone()),
-                None => mutation.set_op(kvrpcpb::Op::Lock),
-            }
-            req.mut_mutations().push(mutation);
+            req.mut_mutations().push(match open.txn.writes.get(key) {
+                Some(value) => requests::put(key, value),
+                None => requests::mutation(kvrpcpb::Op::Lock, key),
+            });
             let locked = open.locked.get(key);
             if pessimistic {
                 req.mut_pessimistic_actions().push(match locked {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use engine_traits::KvEngine;
 use mvcc::Error as MvccError;
-use storage::{AcquirePessimisticLock, Error, Prewrite};
+use storage::Error;
 
 use super::client::{Clients, Died, Open};
 use super::record::{CommitMode, RawKey, Reported};
@@ -37,7 +37,7 @@ impl<K: KvEngine> Clients<'_, K> {
         let mut request = self.prewrite_request(open, &primary, &part);
         request.set_try_one_pc(open.txn.commit == CommitMode::OnePhase);
         let before = self.locks_of(open).await;
-        match self.call(Prewrite::try_from(request).unwrap()).await? {
+        match self.call(request).await? {
             Ok(_)
             | Err(Error::Mvcc(
                 MvccError::WriteConflict { .. } | MvccError::PessimisticLockNotFound { .. },
@@ -61,9 +61,7 @@ impl<K: KvEngine> Clients<'_, K> {
         let mut request = self.lock_request(open, &key.key, &key.key);
         request.set_primary_lock(open.primary.clone().unwrap_or_default());
         request.set_wait_timeout(-1);
-        let _ = self
-            .call(AcquirePessimisticLock::try_from(request).unwrap())
-            .await?;
+        let _ = self.call(request).await?;
         Ok(())
     }
 

@@ -17,7 +17,7 @@ mod check;
 mod client;
 mod late;
 mod pipelined;
-mod record;
+pub(crate) mod record;
 mod resolve;
 mod turns;
 
@@ -29,16 +29,14 @@ use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use futures::FutureExt as _;
 use futures::future::{join_all, select};
 use kv::{Engine as _, Snapshot as _, SnapshotContext};
-use kvproto_core::kvrpcpb;
 use online_config::ReadableDuration;
 use runtime::Rng;
 use storage::Config;
-use txn_types::Key;
 
 use self::check::{Committed, Model, elements, number};
 use self::client::{Clients, Open, Stop, WAIT_MS};
 use self::record::{CommitMode, LockMode, Read, Reported, Txn};
-use crate::harness::{World, tracker};
+use crate::harness::World;
 
 const CLIENTS: usize = 6;
 const TXNS: usize = 12;
@@ -276,19 +274,7 @@ impl<K: KvEngine> History<'_, K> {
             };
         }
         let world = self.clients.world;
-        let mut commits = Vec::new();
-        for key in txn.writes.keys() {
-            let key = Key::from_raw(key);
-            let info = world.storage.mvcc_by_key(world.context(), key, tracker());
-            let info = info.await.unwrap();
-            let own = info.get_writes().iter().find(|write| {
-                write.get_start_ts() == txn.start && write.get_field_type() != kvrpcpb::Op::Rollback
-            });
-            commits.push(own.map(kvrpcpb::MvccWrite::get_commit_ts));
-        }
-        let one = commits.iter().all(|at| *at == commits[0]);
-        assert!(one, "half there: {txn:?} {commits:?}");
-        commits[0]
+        world.commit_ts_of(txn.start, txn.writes.keys()).await
     }
 
     fn nothing_is_left(&self) {
@@ -361,13 +347,10 @@ fn run<K: KvEngine>(engine: K, seed: u64, modes: Modes) -> (Vec<Txn>, u64) {
     let mut committed: Vec<Committed<'_>> = Vec::new();
     for txn in &txns {
         let final_commit_ts = world.run(history.final_commit_ts(txn));
-        match txn.reported {
-            Reported::Committed(at) => {
-                assert_eq!(final_commit_ts, Some(at), "seed {seed}: {txn:?}")
-            }
-            Reported::Failed => assert_eq!(final_commit_ts, None, "seed {seed}: {txn:?}"),
-            Reported::Nothing => {}
-        }
+        assert!(
+            txn.reported.allows(final_commit_ts),
+            "seed {seed}: {txn:?} at {final_commit_ts:?}"
+        );
         committed.extend(final_commit_ts.map(|at| (txn, at)));
     }
     let model = Model::of(&committed);

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine_traits::KvEngine;
 use kvproto_core::kvrpcpb;
 use mvcc::Error as MvccError;
-use storage::{Error, Flush};
+use storage::Error;
 use txn_types::{Key, TimeStamp};
 
 use super::client::{Clients, Died, Open, Stop, TTL_MS};
-use super::record::{CommitMode, RawKey, RawValue, Reported};
+use super::record::{CommitMode, RawKey, RawValue, Reported, put_or_delete};
 use super::resolve::Resolved;
 use crate::harness::tracker;
 
@@ -72,10 +72,10 @@ impl<K: KvEngine> Clients<'_, K> {
         changes: BTreeMap<RawKey, Option<RawValue>>,
     ) -> Result<(), Stop> {
         open.flushes.generation += 1;
-        let request = self.flush_request(open, &changes);
+        let request = Self::flush_request(open, &changes);
         loop {
             let again = self.rng.chance(1, 8);
-            match self.call(Flush::try_from(request.clone()).unwrap()).await? {
+            match self.call(request.clone()).await? {
                 // The response was lost.
                 Ok(_) if again => {}
                 Ok(locks) if locks.is_empty() => break,
@@ -105,33 +105,25 @@ impl<K: KvEngine> Clients<'_, K> {
     }
 
     fn flush_request(
-        &self,
         open: &mut Open,
         changes: &BTreeMap<RawKey, Option<RawValue>>,
     ) -> kvrpcpb::FlushRequest {
         let first = changes.keys().next().unwrap();
         let primary = open.primary.get_or_insert_with(|| first.clone()).clone();
         let mut req = kvrpcpb::FlushRequest::default();
-        req.set_context(self.world.context());
         req.set_start_ts(open.txn.start);
         req.set_primary_key(primary);
         req.set_generation(open.flushes.generation);
         req.set_lock_ttl(TTL_MS);
         for (key, value) in changes {
-            let mut mutation = kvrpcpb::Mutation::default();
-            mutation.set_key(key.clone());
-            match value {
-                Some(value) => mutation.set_value(value.clone()),
-                None => mutation.set_op(kvrpcpb::Op::Del),
-            }
-            req.mut_mutations().push(mutation);
+            req.mut_mutations().push(put_or_delete(key, value.as_ref()));
         }
         req
     }
 
     /// Sends a delayed duplicate of a request.
     async fn send_again(&self, request: kvrpcpb::FlushRequest) -> Result<(), Died> {
-        match self.call(Flush::try_from(request).unwrap()).await? {
+        match self.call(request).await? {
             Ok(_) | Err(Error::Mvcc(MvccError::WriteConflict { .. })) => Ok(()),
             Err(error) => panic!("a late flush: {error}"),
         }

@@ -3,8 +3,11 @@
 
 use std::collections::BTreeMap;
 
-pub(super) type RawKey = Vec<u8>;
-pub(super) type RawValue = Vec<u8>;
+use kvproto_core::kvrpcpb::{Mutation, Op};
+use test_tools::requests;
+
+pub(crate) type RawKey = Vec<u8>;
+pub(crate) type RawValue = Vec<u8>;
 
 /// How a transaction is to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -30,11 +33,30 @@ pub(super) enum LockMode {
 
 /// The outcome that the client of a transaction last received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Reported {
+pub(crate) enum Reported {
     Committed(u64),
     Failed,
     /// The client crashed before it received one.
     Nothing,
+}
+
+impl Reported {
+    /// Returns whether the store may end with this commit timestamp for the transaction.
+    pub(crate) fn allows(self, final_commit_ts: Option<u64>) -> bool {
+        match self {
+            Reported::Committed(commit_ts) => final_commit_ts == Some(commit_ts),
+            Reported::Failed => final_commit_ts.is_none(),
+            Reported::Nothing => true,
+        }
+    }
+}
+
+/// Returns the mutation that writes a value, or deletes the key if there is none.
+pub(crate) fn put_or_delete(key: &[u8], value: Option<&RawValue>) -> Mutation {
+    match value {
+        Some(value) => requests::put(key, value),
+        None => requests::mutation(Op::Del, key),
+    }
 }
 
 /// A value that a transaction saw.

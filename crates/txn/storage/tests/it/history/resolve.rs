@@ -5,14 +5,12 @@
 use engine_traits::KvEngine;
 use kvproto_core::kvrpcpb::{self, LockInfo};
 use mvcc::Error as MvccError;
-use storage::{
-    CheckSecondaryLocks, CheckTxnStatus, Error, PessimisticRollback, ResolveLock,
-    SecondaryLocksStatus, TxnStatus,
-};
+use storage::{Error, SecondaryLocksStatus, TxnStatus};
+use test_tools::requests;
 use txn_types::TimeStamp;
 
 use super::client::Clients;
-use crate::harness::tracker;
+use crate::harness::Client as _;
 
 /// The result of resolving a blocking lock.
 pub(super) enum Resolved {
@@ -86,22 +84,14 @@ impl<K: KvEngine> Clients<'_, K> {
         pessimistic: bool,
         force_sync: bool,
     ) -> Result<TxnStatus, Error> {
-        let mut req = kvrpcpb::CheckTxnStatusRequest::default();
-        req.set_context(self.world.context());
-        req.set_primary_key(lock.get_primary_lock().to_vec());
-        req.set_lock_ts(lock.get_lock_version());
+        let mut req = requests::check_txn_status(&lock.primary_lock, lock.lock_version, self.ts());
         req.set_caller_start_ts(caller);
-        req.set_current_ts(self.ts());
         let expired = self.is_expired(lock.get_lock_version(), lock.get_lock_ttl());
         req.set_rollback_if_not_exist(expired);
         req.set_force_sync_commit(force_sync);
         req.set_resolving_pessimistic_lock(pessimistic);
         req.set_verify_is_primary(true);
-        let command = CheckTxnStatus::try_from(req).unwrap();
-        self.world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await
+        self.world.send(req).await
     }
 
     /// Returns the commit timestamp of an async commit from its secondary locks; `None` if it fell
@@ -111,17 +101,8 @@ impl<K: KvEngine> Clients<'_, K> {
         if primary.secondaries.is_empty() {
             return Some(commit);
         }
-        let mut req = kvrpcpb::CheckSecondaryLocksRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(primary.ts.into_inner());
-        req.set_keys(primary.secondaries.clone().into());
-        let command = CheckSecondaryLocks::try_from(req).unwrap();
-        let status = self
-            .world
-            .storage
-            .sched_txn_command(command, tracker())
-            .await;
-        match status.unwrap() {
+        let req = requests::check_secondary_locks(&primary.secondaries, primary.ts.into_inner());
+        match self.world.send(req).await.unwrap() {
             SecondaryLocksStatus::Committed(at) => Some(at.into_inner()),
             SecondaryLocksStatus::RolledBack => Some(0),
             SecondaryLocksStatus::Locked(locks) => {
@@ -137,27 +118,17 @@ impl<K: KvEngine> Clients<'_, K> {
     }
 
     async fn drop_pessimistic(&self, lock: &LockInfo) {
-        let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(lock.get_lock_version());
-        req.set_for_update_ts(lock.get_lock_for_update_ts());
-        req.mut_keys().push(lock.get_key().to_vec());
-        let command = PessimisticRollback::try_from(req).unwrap();
-        let dropped = self.world.storage.sched_txn_command(command, tracker());
-        dropped.await.unwrap();
+        let req =
+            requests::pessimistic_rollback([&lock.key], lock.lock_version, lock.lock_for_update_ts);
+        self.world.send(req).await.unwrap();
     }
 
     async fn resolve_key(&self, lock: &LockInfo, commit: u64) {
-        let mut req = kvrpcpb::ResolveLockRequest::default();
-        req.set_context(self.world.context());
-        req.set_start_version(lock.get_lock_version());
-        req.set_commit_version(commit);
+        let mut req = requests::resolve_lock(lock.lock_version, commit);
         if self.rng.chance(1, 2) {
             req.mut_keys().push(lock.get_key().to_vec());
         }
-        let command = ResolveLock::try_from(req).unwrap();
-        let resolved = self.world.storage.sched_txn_command(command, tracker());
-        resolved.await.unwrap();
+        self.world.send(req).await.unwrap();
     }
 
     fn is_expired(&self, start: u64, ttl: u64) -> bool {
@@ -168,11 +139,8 @@ impl<K: KvEngine> Clients<'_, K> {
     /// All locks that can be seen.
     pub(super) async fn scan_locks(&self) -> Vec<LockInfo> {
         loop {
-            let (world, max) = (self.world, TimeStamp::new(self.ts()));
-            let scan = world
-                .storage
-                .scan_lock(world.context(), max, None, None, 0, tracker());
-            match scan.await {
+            let ctx = self.world.context();
+            match self.world.storage.locks_up_to(ctx, self.ts()).await {
                 Ok(locks) => return locks,
                 // A memory lock, whose write is in flight.
                 Err(Error::Mvcc(MvccError::KeyIsLocked(_))) => self.pause(1).await,

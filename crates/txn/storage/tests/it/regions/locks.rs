@@ -6,19 +6,14 @@ use kvproto_core::metapb;
 use super::*;
 
 fn acquire(store: &Store, start: u64, key: &[u8]) -> Response<PessimisticLocked> {
-    let mut req = lock(Store::<ApiV1>::context(NEAR), start, key);
+    let mut req = lock(start, key);
     req.set_wait_timeout(3_600_000);
-    let command = command::<_, AcquirePessimisticLock>(req);
-    store.start(store.storage.sched_txn_command(command, tracker()))
+    store.start(store.send(req))
 }
 
 fn give_back(store: &Store, start: u64, key: &[u8]) {
-    let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-    req.set_context(Store::<ApiV1>::context(NEAR));
-    req.set_start_version(start);
-    req.set_for_update_ts(start);
-    req.mut_keys().push(key.to_vec());
-    store.call(command::<_, PessimisticRollback>(req)).unwrap();
+    let req = requests::pessimistic_rollback([key], start, start);
+    store.execute(req).unwrap();
 }
 
 fn not_leader(region_id: u64) -> errorpb::Error {
@@ -93,8 +88,7 @@ fn long_waits() -> lock_manager::Config {
 }
 
 fn blocks(store: &Store, key: &[u8]) -> bool {
-    let other = prewrite(Store::<ApiV1>::context(NEAR), 1000, key);
-    let locks = store.call(command::<_, Prewrite>(other)).unwrap().locks;
+    let locks = store.execute(prewrite(1000, key)).unwrap().locks;
     !locks.is_empty()
 }
 
@@ -129,8 +123,7 @@ fn lock_table_of_another_term_is_not_trusted() {
         version: 1,
     });
     assert!(region_error(store.run(acquire(&store, 2, b"a"))).has_stale_command());
-    let other = prewrite(Store::<ApiV1>::context(NEAR), 1000, b"a");
-    let other = store.call(command::<_, Prewrite>(other));
+    let other = store.execute(prewrite(1000, b"a"));
     assert!(region_error(other).has_stale_command());
     store.assert_idle();
 }
@@ -141,19 +134,18 @@ fn follower_serves_the_flushed_values_of_a_pipelined_transaction() {
     const START_TS: u64 = 10;
 
     let store = Store::new(1);
-    let mut ctx = Store::<ApiV1>::context(NEAR);
 
     let mut flush = kvrpcpb::FlushRequest::default();
-    flush.set_context(ctx.clone());
     flush.set_start_ts(START_TS);
     flush.set_primary_key(b"k".to_vec());
     flush.set_generation(1);
     flush.set_lock_ttl(3000);
-    flush.mut_mutations().push(mutation(Op::Put, b"k"));
-    store.call(command::<_, storage::Flush>(flush)).unwrap();
+    flush.mut_mutations().push(requests::put("k", "v"));
+    store.execute(flush).unwrap();
 
     store.regions.depose(NEAR, None);
 
+    let mut ctx = Store::<ApiV1>::context(NEAR);
     ctx.set_replica_read(true);
     let keys = vec![Key::from_raw(b"k")];
     let read = store

@@ -13,22 +13,23 @@ use api_version::{ApiV1, ApiVersion, KvFormat};
 use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use kv::LocalRegion;
 use kvproto_core::errorpb;
-use kvproto_core::kvrpcpb::{self, Context, Mutation, Op};
+use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::Detector;
 use region_engine::{Loss, RegionEngine, Writes};
 use runtime::Stepper;
 use storage::{
-    AcquirePessimisticLock, CasRequest, CasResult, CausalTs, CheckTxnStatus, Cleanup, Config,
-    Error, GetCommand, PessimisticLocked, PessimisticRollback, Prewrite, PrewriteResult,
-    ResolveLock, Storage, TsoSource, TxnCommand, TxnHeartBeat,
+    CasRequest, CasResult, CausalTs, Config, Error, GetCommand, PessimisticLocked, PrewriteResult,
+    Storage, TsoSource,
 };
+use test_tools::requests;
 use txn_types::{Key, TimeStamp};
 use yatp::Pool;
 
-use crate::harness::{detector, local_region, tracker};
+use crate::harness::{
+    ALL_KEYS, Client, Output, Response, Succeeds, TxnRequest, detector, local_region, tracker,
+};
 
 /// Two regions of a store, which share their data. Faults are injected into the first.
 const NEAR: u64 = 7;
@@ -42,8 +43,6 @@ struct Store<F: KvFormat = ApiV1> {
     storage: Storage<RegionEngine, Detector, F>,
     commands: Pool,
 }
-
-type Response<T> = BoxFuture<'static, storage::Result<T>>;
 
 impl Store {
     fn new(seed: u64) -> Self {
@@ -135,8 +134,14 @@ impl<F: KvFormat> Store<F> {
             .boxed()
     }
 
-    fn call<C: TxnCommand>(&self, command: C) -> storage::Result<C::Output> {
-        self.run(self.storage.sched_txn_command(command, tracker()))
+    /// Submits a request to the region `NEAR`.
+    fn send<R: TxnRequest>(&self, request: R) -> Response<Output<R>> {
+        self.storage.send(Self::context(NEAR), request)
+    }
+
+    /// Submits a request to the region `NEAR`, and waits for its response.
+    fn execute<R: TxnRequest>(&self, request: R) -> storage::Result<Output<R>> {
+        self.run(self.send(request))
     }
 
     /// Writes a key that is not there.
@@ -190,39 +195,12 @@ fn region_error<T>(response: storage::Result<T>) -> errorpb::Error {
     }
 }
 
-fn mutation(op: Op, key: &[u8]) -> Mutation {
-    let mut mutation = Mutation::default();
-    mutation.set_op(op);
-    mutation.set_key(key.to_vec());
-    if op == Op::Put {
-        mutation.set_value(b"v".to_vec());
-    }
-    mutation
+fn prewrite(start: u64, key: &[u8]) -> kvrpcpb::PrewriteRequest {
+    requests::prewrite([requests::put(key, "v")], start)
 }
 
-fn prewrite(ctx: Context, start: u64, key: &[u8]) -> kvrpcpb::PrewriteRequest {
-    let mut req = kvrpcpb::PrewriteRequest::default();
-    req.set_context(ctx);
-    req.set_start_version(start);
-    req.set_primary_lock(key.to_vec());
-    req.set_lock_ttl(3000);
-    req.mut_mutations().push(mutation(Op::Put, key));
-    req
-}
-
-fn lock(ctx: Context, start: u64, key: &[u8]) -> kvrpcpb::PessimisticLockRequest {
-    let mut req = kvrpcpb::PessimisticLockRequest::default();
-    req.set_context(ctx);
-    req.set_start_version(start);
-    req.set_for_update_ts(start);
-    req.set_primary_lock(key.to_vec());
-    req.set_lock_ttl(3000);
-    req.mut_mutations().push(mutation(Op::PessimisticLock, key));
-    req
-}
-
-fn command<R, C: TryFrom<R, Error = Error>>(request: R) -> C {
-    C::try_from(request).unwrap()
+fn lock(start: u64, key: &[u8]) -> kvrpcpb::PessimisticLockRequest {
+    requests::pessimistic_lock([key], start, start)
 }
 
 /// A request context may allow a replica read. Reads may honour that, but writes and transaction
@@ -245,64 +223,42 @@ fn commands_are_never_processed_on_a_follower() {
             "{what} asked a follower"
         );
     };
-    let _: PessimisticLocked = store
-        .call(command::<_, AcquirePessimisticLock>(lock(ctx(), 5, b"l")))
-        .unwrap();
+    let storage = &store.storage;
+
+    store.run(storage.send(ctx(), lock(5, b"l"))).unwrap();
     to_leader("a lock");
-    let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-    req.set_context(ctx());
-    req.set_start_version(5);
-    req.set_for_update_ts(5);
-    store.call(command::<_, PessimisticRollback>(req)).unwrap();
+    let req = requests::pessimistic_rollback(ALL_KEYS, 5, 5);
+    store.run(storage.send(ctx(), req)).unwrap();
     to_leader("the rollback of a region's locks");
 
-    let _: PrewriteResult = store
-        .call(command::<_, Prewrite>(prewrite(ctx(), 10, b"a")))
-        .unwrap();
+    store.run(storage.send(ctx(), prewrite(10, b"a"))).unwrap();
     to_leader("a prewrite");
-    let mut req = kvrpcpb::CheckTxnStatusRequest::default();
-    req.set_context(ctx());
-    req.set_primary_key(b"a".to_vec());
-    req.set_lock_ts(10);
-    store.call(command::<_, CheckTxnStatus>(req)).unwrap();
+    let req = requests::check_txn_status("a", 10, 0);
+    store.run(storage.send(ctx(), req)).unwrap();
     to_leader("a status check");
-    let mut req = kvrpcpb::TxnHeartBeatRequest::default();
-    req.set_context(ctx());
-    req.set_primary_lock(b"a".to_vec());
-    req.set_start_version(10);
-    req.set_advise_lock_ttl(4000);
-    store.call(command::<_, TxnHeartBeat>(req)).unwrap();
+    let req = requests::heartbeat("a", 10, 4000);
+    store.run(storage.send(ctx(), req)).unwrap();
     to_leader("a heartbeat");
-    let locks = store
-        .storage
-        .scan_lock(ctx(), 20.into(), None, None, 0, tracker());
+    let locks = storage.locks_up_to(ctx(), 20);
     assert_eq!(store.run(locks).unwrap().len(), 1);
     to_leader("a scan of locks");
-    let mut req = kvrpcpb::ResolveLockRequest::default();
-    req.set_context(ctx());
-    req.set_start_version(10);
-    req.set_commit_version(20);
-    store.call(command::<_, ResolveLock>(req)).unwrap();
+    let req = requests::resolve_lock(10, 20);
+    store.run(storage.send(ctx(), req)).unwrap();
     to_leader("resolving a region");
     let mut req = kvrpcpb::CleanupRequest::default();
-    req.set_context(ctx());
     req.set_start_version(30);
     req.set_key(b"a".to_vec());
-    store.call(command::<_, Cleanup>(req)).unwrap();
+    store.run(storage.send(ctx(), req)).unwrap();
     to_leader("a cleanup");
 
     store.run(store.swap(ctx(), b"r")).unwrap();
     to_leader("a compare-and-swap");
     let [start, end] = [b"x", b"z"].map(|bound| Key::from_raw(bound));
-    let asks = store
-        .storage
-        .delete_range(ctx(), start, end, true, tracker());
+    let asks = storage.delete_range(ctx(), start, end, true, tracker());
     store.run(asks).unwrap();
     to_leader("the question whether a range can be deleted");
 
-    let key = Key::from_raw(b"a");
-    let command = GetCommand::new(ctx(), key, 25.into(), tracker());
-    let read = store.storage.get(command);
+    let read = storage.get_at(ctx(), b"a", 25);
     assert!(store.run(read).unwrap().is_some());
     let request_contexts = store.regions.take_request_contexts();
     assert!(
@@ -340,19 +296,6 @@ fn a_region_that_is_stuck_stops_no_swap_elsewhere() {
     store.assert_idle();
 }
 
-/// Fails the test on an error.
-struct Succeeds;
-
-impl<T> storage::RunConsumer<T> for Succeeds {
-    fn poll_room(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<storage::Readiness> {
-        storage::Readiness::Free.into()
-    }
-
-    fn consume(&mut self, result: storage::Result<T>) {
-        result.map(drop).unwrap();
-    }
-}
-
 #[test]
 fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
     let store = Store::new(1);
@@ -360,13 +303,7 @@ fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
         let mut ctx = Store::<ApiV1>::context(NEAR);
         ctx.set_replica_read(follower);
         ctx.set_stale_read(stale);
-        GetCommand {
-            ctx,
-            key: Key::from_raw(b"a"),
-            ts: ts.into(),
-            need_commit_ts: false,
-            tracker: tracker(),
-        }
+        GetCommand::new(ctx, Key::from_raw(b"a"), ts.into(), tracker())
     };
     let (leader, follower, stale) = ((false, false), (true, false), (false, true));
     let kinds = [follower, follower, follower, stale, stale, leader, leader];

@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use region_engine::Behaviour;
 use runtime::Rng;
-use storage::RawGetCommand;
 
 use super::*;
 
@@ -133,9 +132,7 @@ fn every_acknowledged_swap_is_part_of_one_history() {
         let seen = seen.into_inner();
         for key in 0..KEYS {
             let ctx = Store::<ApiV1>::context(region_of(key));
-            let name = key.to_be_bytes().to_vec();
-            let command = RawGetCommand::new(ctx, name, tracker());
-            let read = store.storage.raw_get(command);
+            let read = store.storage.get_raw(ctx, &key.to_be_bytes());
             let mut value = store.run(read).unwrap();
             let mut on_the_way = 0;
             while let Some(at) = value {

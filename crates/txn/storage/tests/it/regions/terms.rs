@@ -6,7 +6,6 @@ use std::time::Duration;
 use api_version::ApiV2;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use storage::RawGetCommand;
 
 use super::*;
 
@@ -37,18 +36,12 @@ fn oracle() -> (TsoSource, Gate) {
 
 fn put(store: &Store<ApiV2>, value: &[u8]) -> Response<()> {
     let ctx = Store::<ApiV2>::context(NEAR);
-    let pair = (b"rk".to_vec(), value.to_vec());
-    let put = store
-        .storage
-        .raw_put(ctx, String::new(), pair, 0, tracker());
-    put.boxed()
+    store.storage.put_raw(ctx, b"rk", value)
 }
 
 fn value(store: &Store<ApiV2>) -> Option<Vec<u8>> {
     let ctx = Store::<ApiV2>::context(NEAR);
-    let command = RawGetCommand::new(ctx, b"rk".to_vec(), tracker());
-    let read = store.storage.raw_get(command);
-    store.run(read).unwrap()
+    store.run(store.storage.get_raw(ctx, b"rk")).unwrap()
 }
 
 /// While it waited another leader may have written the key with a later timestamp.
@@ -89,10 +82,9 @@ fn a_new_leader_writes_above_what_the_former_one_wrote() {
 }
 
 fn async_commit(store: &Store<ApiV2>) -> Response<PrewriteResult> {
-    let mut req = prewrite(Store::<ApiV2>::context(NEAR), 10, b"xk");
+    let mut req = prewrite(10, b"xk");
     req.set_use_async_commit(true);
-    let command = command::<_, Prewrite>(req);
-    store.storage.sched_txn_command(command, tracker()).boxed()
+    store.send(req)
 }
 
 #[test]
@@ -139,8 +131,6 @@ fn writes_wait_a_bounded_time_for_max_ts_sync() {
 fn other_writes_do_not_wait_for_timestamps() {
     let (store, _) = store();
     store.regions.change(NEAR, |now| now.max_ts_synced = false);
-    let two_phases = prewrite(Store::<ApiV2>::context(NEAR), 10, b"xk");
-    let two_phases = command::<_, Prewrite>(two_phases);
-    let two_phases = store.storage.sched_txn_command(two_phases, tracker());
+    let two_phases = store.send(prewrite(10, b"xk"));
     assert!(store.start(two_phases).now_or_never().is_some());
 }

@@ -18,15 +18,9 @@ fn a_command_does_not_wait_for_its_snapshot_beyond_its_deadline() {
         ctx.set_max_execution_duration_ms(100);
         ctx
     };
-    let write = command::<_, Prewrite>(prewrite(ctx(), 10, b"a"));
-    let write = store.start(store.storage.sched_txn_command(write, tracker()));
-    let locking = command::<_, AcquirePessimisticLock>(lock(ctx(), 11, b"b"));
-    let locking = store.start(store.storage.sched_txn_command(locking, tracker()));
-    let mut req = kvrpcpb::ResolveLockRequest::default();
-    req.set_context(ctx());
-    req.set_start_version(10);
-    let resolving = command::<_, ResolveLock>(req);
-    let resolving = store.start(store.storage.sched_txn_command(resolving, tracker()));
+    let write = store.start(store.storage.send(ctx(), prewrite(10, b"a")));
+    let locking = store.start(store.storage.send(ctx(), lock(11, b"b")));
+    let resolving = store.start(store.storage.send(ctx(), requests::resolve_lock(10, 0)));
     let read = (vec![Key::from_raw(b"a")], 20.into());
     let read = store
         .storage
@@ -52,20 +46,11 @@ fn request_after_a_step_down_does_not_wait_for_pending_writes() {
     let store = Store::new(1);
     store.set_writes(Writes::Stuck);
     let ctx = || Store::<ApiV1>::context(NEAR);
-    let put = || {
-        let pair = (b"k".to_vec(), b"v".to_vec());
-        store
-            .storage
-            .raw_put(ctx(), String::new(), pair, 0, tracker())
-    };
-    let write = |start| {
-        let write = command::<_, Prewrite>(prewrite(ctx(), start, b"k"));
-        store.storage.sched_txn_command(write, tracker())
-    };
+    let put = || store.storage.put_raw(ctx(), b"k", b"v");
+    let write = |start| store.send(prewrite(start, b"k"));
     let mut before = (store.start(put()), store.start(write(10)));
     store.regions.depose(NEAR, None);
-    let locking = command::<_, AcquirePessimisticLock>(lock(ctx(), 12, b"k"));
-    let locking = store.storage.sched_txn_command(locking, tracker());
+    let locking = store.send(lock(12, b"k"));
     let after = [
         store.start(put()).now_or_never().map(region_error),
         store.start(write(11)).now_or_never().map(region_error),
@@ -110,13 +95,7 @@ fn gets_of_a_run_do_not_wait_for_the_region_of_others() {
     let get = |region_id: u64, millis: u64| {
         let mut ctx = Store::<ApiV1>::context(region_id);
         ctx.set_max_execution_duration_ms(millis);
-        GetCommand {
-            ctx,
-            key: Key::from_raw(b"a"),
-            ts: 5.into(),
-            need_commit_ts: false,
-            tracker: tracker(),
-        }
+        GetCommand::new(ctx, Key::from_raw(b"a"), 5.into(), tracker())
     };
     let gets = vec![
         get(NEAR, 0),

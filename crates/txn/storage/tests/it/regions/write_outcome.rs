@@ -12,23 +12,19 @@ fn is_undetermined<T>(response: storage::Result<T>) -> bool {
 fn assert_poisoned(store: &Store, key: &[u8]) {
     assert_eq!(store.storage.scheduler().latches_in_use(), 1);
     assert_eq!(store.storage.scheduler().pending_bytes(), 0);
-    let later = prewrite(Store::<ApiV1>::context(NEAR), 1000, key);
-    let later = store
-        .storage
-        .sched_txn_command(command::<_, Prewrite>(later), tracker());
+    let later = store.send(prewrite(1000, key));
     let rejected = store.start(later).now_or_never().expect("it waits in vain");
     assert!(region_error(rejected).has_server_is_busy());
-    let elsewhere = prewrite(Store::<ApiV1>::context(NEAR), 1000, b"other");
-    store.call(command::<_, Prewrite>(elsewhere)).unwrap();
+    store.execute(prewrite(1000, b"other")).unwrap();
 }
 
 #[test]
 fn write_with_an_unknown_outcome_keeps_its_latches() {
     let store = Store::new(1);
     store.set_writes(Writes::Lost(0, Loss::Late));
-    let mut req = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
+    let mut req = prewrite(10, b"k");
     req.set_use_async_commit(true);
-    assert!(is_undetermined(store.call(command::<_, Prewrite>(req))));
+    assert!(is_undetermined(store.execute(req)));
     store.set_writes(Writes::Applied);
     // Its lock may come into force at any time: readers must go on seeing it.
     assert_eq!(store.storage.concurrency_manager().memory_lock_count(), 1);
@@ -39,17 +35,10 @@ fn write_with_an_unknown_outcome_keeps_its_latches() {
 fn latch_waiters_of_a_lost_write_are_rejected() {
     let store = Store::new(1);
     store.set_writes(Writes::Stuck);
-    let lost = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
-    let lost = store
-        .storage
-        .sched_txn_command(command::<_, Prewrite>(lost), tracker());
+    let lost = store.send(prewrite(10, b"k"));
     let lost = store.start(lost);
     let waiting: Vec<_> = (11..14)
-        .map(|start| {
-            let next = prewrite(Store::<ApiV1>::context(NEAR), start, b"k");
-            let next = command::<_, Prewrite>(next);
-            store.start(store.storage.sched_txn_command(next, tracker()))
-        })
+        .map(|start| store.start(store.send(prewrite(start, b"k"))))
         .collect();
     store.set_writes(Writes::Lost(0, Loss::Unheard));
     assert!(is_undetermined(store.run(lost)));
@@ -64,13 +53,8 @@ fn latch_waiters_of_a_lost_write_are_rejected() {
 fn a_blind_write_keeps_its_keys_too() {
     let store = Store::new(1);
     store.set_writes(Writes::Lost(0, Loss::Unheard));
-    let (ctx, pair) = (
-        Store::<ApiV1>::context(NEAR),
-        (b"r".to_vec(), b"v".to_vec()),
-    );
-    let put = store
-        .storage
-        .raw_put(ctx, String::new(), pair, 0, tracker());
+    let ctx = Store::<ApiV1>::context(NEAR);
+    let put = store.storage.put_raw(ctx, b"r", b"v");
     assert!(is_undetermined(store.run(put)));
     store.set_writes(Writes::Applied);
     let swap = store.start(store.swap(Store::<ApiV1>::context(NEAR), b"r"));
@@ -88,9 +72,8 @@ fn a_task_that_vanishes_behind_its_write_keeps_its_keys() {
             false => store.storage.clone(),
         };
         store.set_writes(Writes::Stuck);
-        let lost = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
-        let lost = storage.sched_txn_command(command::<_, Prewrite>(lost), tracker());
-        let mut lost = Box::pin(lost);
+        let lost = prewrite(10, b"k");
+        let mut lost = storage.send(Store::<ApiV1>::context(NEAR), lost);
         assert!((&mut lost).now_or_never().is_none());
         store.stepper.run_until_stalled();
         store.commands.shutdown();
@@ -101,10 +84,7 @@ fn a_task_that_vanishes_behind_its_write_keeps_its_keys() {
         }
         store.set_writes(Writes::Applied);
         assert_eq!(store.storage.scheduler().latches_in_use(), 1, "{in_pool}");
-        let next = prewrite(Store::<ApiV1>::context(NEAR), 11, b"k");
-        let next = store
-            .storage
-            .sched_txn_command(command::<_, Prewrite>(next), tracker());
+        let next = store.send(prewrite(11, b"k"));
         let rejected = store.start(next).now_or_never().expect("it waits in vain");
         assert!(region_error(rejected).has_server_is_busy());
     }
@@ -115,8 +95,8 @@ fn a_task_that_vanishes_before_its_write_leaves_nothing() {
     let store = Store::new(1);
     store.regions.change(NEAR, |now| now.snapshots_wait = true);
     let storage = store.storage.clone().in_pool();
-    let lost = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
-    let lost = storage.sched_txn_command(command::<_, Prewrite>(lost), tracker());
+    let lost = prewrite(10, b"k");
+    let lost = storage.send(Store::<ApiV1>::context(NEAR), lost);
     store.stepper.run_until_stalled();
     store.commands.shutdown();
     assert!(matches!(store.run(lost), Err(Error::Closed)));
@@ -138,9 +118,9 @@ fn early_response_stays_valid_if_the_write_result_is_lost() {
             false => store.storage.clone(),
         };
         store.set_writes(Writes::Committed);
-        let mut req = prewrite(Store::<ApiV1>::context(NEAR), 10, b"k");
+        let mut req = prewrite(10, b"k");
         req.set_use_async_commit(true);
-        let response = storage.sched_txn_command(command::<_, Prewrite>(req), tracker());
+        let response = storage.send(Store::<ApiV1>::context(NEAR), req);
         assert!(!store.run(response).unwrap().min_commit_ts.is_zero());
         store.regions.lose_results(NEAR);
         store.stepper.run_until_stalled();
@@ -160,24 +140,19 @@ fn lock_with_an_unknown_outcome_wakes_no_waiter() {
             ..lock_manager::Config::default()
         });
         let acquire = |start: u64, force: bool| {
-            let mut req = lock(Store::<ApiV1>::context(NEAR), start, b"k");
+            let mut req = lock(start, b"k");
             if force {
                 let mode = kvrpcpb::PessimisticLockWakeUpMode::WakeUpModeForceLock;
                 req.set_wake_up_mode(mode);
             }
-            let command = command::<_, AcquirePessimisticLock>(req);
-            store.start(store.storage.sched_txn_command(command, tracker()))
+            store.start(store.send(req))
         };
         store.run(acquire(10, false)).unwrap();
         // Both wait; the first is resumed when the lock is released, and its own write is lost.
         let (first, mut second) = (acquire(11, true), acquire(12, true));
-        let mut req = kvrpcpb::PessimisticRollbackRequest::default();
-        req.set_context(Store::<ApiV1>::context(NEAR));
-        req.set_start_version(10);
-        req.set_for_update_ts(10);
-        req.mut_keys().push(b"k".to_vec());
+        let req = requests::pessimistic_rollback(["k"], 10, 10);
         store.set_writes(Writes::Lost(1, Loss::Unheard));
-        store.call(command::<_, PessimisticRollback>(req)).unwrap();
+        store.execute(req).unwrap();
         let result = store.run(first);
         // A pipelined response was sent earlier: such a lock may be lost.
         assert!(
