@@ -15,7 +15,7 @@ use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 use test_case::test_case;
 use txn_types::{TimeStamp, WriteType};
 
-use crate::store::{Record, put, records, versioned};
+use crate::store::{Record, put, records, version, versioned};
 
 struct Scene {
     stepper: Stepper,
@@ -28,14 +28,13 @@ struct Scene {
     stop: ShutdownTrigger,
 }
 
-fn version(key: &[u8], commit: u64) -> Record {
-    Record {
-        key: key.to_vec(),
-        commit,
-        start: commit - 1,
-        kind: WriteType::Put,
-        long: true,
-        fence: 0,
+/// Returns the settings for one key in a step and a poll each second. A pace of 0 is unlimited.
+fn paced(bytes_per_sec: u64) -> Config {
+    Config {
+        batch_keys: 1,
+        max_write_bytes_per_sec: ReadableSize(bytes_per_sec),
+        poll_interval: ReadableDuration::secs(1),
+        ..Config::default()
     }
 }
 
@@ -153,13 +152,7 @@ fn later_garbage_is_collected_without_writes() {
 
 #[test]
 fn deletions_are_paced_and_the_pace_changes_online() {
-    let config = Config {
-        batch_keys: 1,
-        max_write_bytes_per_sec: ReadableSize(10),
-        poll_interval: ReadableDuration::secs(1),
-        ..Config::default()
-    };
-    let scene = Scene::new(&config);
+    let scene = Scene::new(&paced(10));
     for key in 0..20u8 {
         put(&scene.engine, &version(&[key], 10));
         put(&scene.engine, &version(&[key], 20));
@@ -173,10 +166,7 @@ fn deletions_are_paced_and_the_pace_changes_online() {
         (30..40).contains(&after),
         "{after} records after half a minute"
     );
-    scene.settings.set(&Config {
-        max_write_bytes_per_sec: ReadableSize(0),
-        ..config
-    });
+    scene.settings.set(&paced(0));
     scene.pass_time(Duration::from_secs(10));
     assert_eq!(left(), 20);
 }
@@ -186,12 +176,7 @@ fn deletions_are_paced_and_the_pace_changes_online() {
 #[test_case(9, 1; "that found a tenth to remove is followed by another at once")]
 #[test_case(30, 2; "that found little is followed by a cooldown nine times as long")]
 fn gc_pass(keys: u8, expected: usize) {
-    let scene = Scene::new(&Config {
-        batch_keys: 1,
-        max_write_bytes_per_sec: ReadableSize(2),
-        poll_interval: ReadableDuration::secs(1),
-        ..Config::default()
-    });
+    let scene = Scene::new(&paced(2));
     let seconds = |count| (0..count).for_each(|_| scene.pass_time(Duration::from_secs(1)));
     for key in 0..keys {
         put(&scene.engine, &version(&[key], 10));
@@ -211,23 +196,14 @@ fn gc_pass(keys: u8, expected: usize) {
 
 #[test]
 fn hot_range_is_collected_during_the_cooldown() {
-    let config = Config {
-        batch_keys: 1,
-        max_write_bytes_per_sec: ReadableSize(2),
-        poll_interval: ReadableDuration::secs(1),
-        ..Config::default()
-    };
-    let scene = Scene::new(&config);
+    let scene = Scene::new(&paced(2));
     for key in 0..30 {
         put(&scene.engine, &version(&[key], 10));
     }
     put(&scene.engine, &version(&[0], 20));
     scene.give(20);
     // The pass takes 18 s, and the cooldown after it nine times as long.
-    scene.settings.set(&Config {
-        max_write_bytes_per_sec: ReadableSize(0),
-        ..config
-    });
+    scene.settings.set(&paced(0));
     scene.pass_time(Duration::from_secs(20));
     assert_eq!(scene.commits(&[0]), [20]);
     for commit in 30..50 {
@@ -248,13 +224,7 @@ fn hot_range_is_collected_during_the_cooldown() {
 fn mass_deletion_is_collected_during_the_cooldown() {
     const KEYS: u8 = 30;
 
-    let config = Config {
-        batch_keys: 1,
-        max_write_bytes_per_sec: ReadableSize(2),
-        poll_interval: ReadableDuration::secs(1),
-        ..Config::default()
-    };
-    let scene = Scene::new(&config);
+    let scene = Scene::new(&paced(2));
 
     let mut values = scene.engine.write_batch();
     for key in 0..KEYS {
@@ -267,10 +237,7 @@ fn mass_deletion_is_collected_during_the_cooldown() {
     // The pass takes 18 s, and the cooldown after it nine times as long.
     put(&scene.engine, &version(&[0], 20));
     scene.give(20);
-    scene.settings.set(&Config {
-        max_write_bytes_per_sec: ReadableSize(0),
-        ..config
-    });
+    scene.settings.set(&paced(0));
     scene.pass_time(Duration::from_secs(20));
     assert_eq!(records(&scene.engine).len(), usize::from(KEYS));
 
@@ -315,12 +282,7 @@ fn last_range_of_a_full_pass_is_compacted() {
 
 #[test]
 fn collector_stops_in_the_middle_of_a_pass() {
-    let scene = Scene::new(&Config {
-        batch_keys: 1,
-        max_write_bytes_per_sec: ReadableSize(1),
-        poll_interval: ReadableDuration::secs(1),
-        ..Config::default()
-    });
+    let scene = Scene::new(&paced(1));
     for key in 0..20u8 {
         put(&scene.engine, &version(&[key], 10));
         put(&scene.engine, &version(&[key], 20));

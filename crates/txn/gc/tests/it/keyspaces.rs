@@ -6,9 +6,9 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine};
 use gc::{Collector, Config, Data, Pass, Settings, write_filter};
 use runtime::{Stepper, shutdown_pair};
-use txn_types::{TimeStamp, WriteType};
+use txn_types::TimeStamp;
 
-use crate::store::{Record, filter, put, records};
+use crate::store::{Record, filter, put, records, version};
 
 /// A key of this keyspace.
 fn key(keyspace: u8) -> Vec<u8> {
@@ -21,12 +21,8 @@ fn store(long: bool) -> MemEngine {
     for keyspace in 4..8 {
         for commit in [10, 20, 30, 40] {
             let record = Record {
-                key: key(keyspace),
-                commit,
-                start: commit - 1,
-                kind: WriteType::Put,
                 long,
-                fence: 0,
+                ..version(&key(keyspace), commit)
             };
             put(&engine, &record);
         }

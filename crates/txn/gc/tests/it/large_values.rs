@@ -6,7 +6,7 @@ use gc::{Data, Pass};
 use test_case::test_case;
 use txn_types::{TimeStamp, WriteType};
 
-use crate::store::{Record, put, versioned};
+use crate::store::{Record, put, version, versioned};
 
 const ROWS: u32 = 6000;
 /// Every row at a multiple of this has a large value.
@@ -14,22 +14,8 @@ const LARGE_ROW_STEP: usize = 20;
 const LARGE_BYTES: usize = 60_000;
 const SMALL_BYTES: usize = 400;
 
-fn record(row: u32, kind: WriteType, start: u64) -> Record {
-    Record {
-        key: row.to_be_bytes().to_vec(),
-        commit: start + 1,
-        start,
-        kind,
-        long: false,
-        fence: 0,
-    }
-}
-
 fn put_value(engine: &MemEngine, row: u32, bytes: usize) {
-    let record = Record {
-        long: true,
-        ..record(row, WriteType::Put, 10)
-    };
+    let record = version(&row.to_be_bytes(), 11);
     put(engine, &record);
 
     let value_key = versioned(&record.key, record.start);
@@ -54,7 +40,12 @@ fn deleted_bytes_thin_out_a_range(first_deleted_row: u32, deleted_row_step: usiz
         );
     }
     for row in (first_deleted_row..ROWS).step_by(deleted_row_step) {
-        put(&engine, &record(row, WriteType::Delete, 20));
+        let deletion = Record {
+            kind: WriteType::Delete,
+            long: false,
+            ..version(&row.to_be_bytes(), 21)
+        };
+        put(&engine, &deletion);
     }
 
     let mut pass = Pass::new(engine, Data::Transactions, TimeStamp::new(30), 0);

@@ -32,6 +32,18 @@ impl Record {
     }
 }
 
+/// Returns the record of a long value, whose transaction began just before its commit.
+pub(crate) fn version(key: &[u8], commit: u64) -> Record {
+    Record {
+        key: key.to_vec(),
+        commit,
+        start: commit - 1,
+        kind: WriteType::Put,
+        long: true,
+        fence: 0,
+    }
+}
+
 pub(crate) fn versioned(key: &[u8], ts: u64) -> Vec<u8> {
     let key = Key::from_raw(key).append_ts(TimeStamp::new(ts));
     keys::data_key(key.as_encoded())
