@@ -18,6 +18,7 @@ use protobuf::Message as _;
 use raft_transport::{RaftService, ServiceIdentity};
 use runtime::Stepper;
 use storage::{RunConsumer as _, Storage};
+use test_tools::requests;
 use txn_types::TimeStamp;
 
 use super::*;
@@ -171,7 +172,7 @@ impl World {
         let parts = ServiceParts {
             identity,
             clock: runtime.clock.clone(),
-            raft: RaftService::new(identity),
+            raft: RaftService::new(identity, security::Gate::default()),
             access: None,
             forward_targets: None,
             grpc_yield,
@@ -213,31 +214,20 @@ impl World {
     }
 
     fn raw_get(&self, key: &[u8]) -> Request {
-        let mut request = kvrpcpb::RawGetRequest::default();
+        let mut request = requests::raw_get(key);
         request.set_context(self.region.context());
-        request.set_key(key.to_vec());
         Request::RawGet(request)
     }
 
     fn raw_put(&self, key: &[u8], value: &[u8]) -> Request {
-        let mut request = kvrpcpb::RawPutRequest::default();
+        let mut request = requests::raw_put(key, value);
         request.set_context(self.region.context());
-        request.set_key(key.to_vec());
-        request.set_value(value.to_vec());
         Request::RawPut(request)
     }
 
     fn lock(&self, start_ts: u64, key: Vec<u8>) -> Request {
-        let mut request = kvrpcpb::PessimisticLockRequest::default();
+        let mut request = requests::pessimistic_lock([key], start_ts, start_ts);
         request.set_context(self.region.context());
-        request.set_start_version(start_ts);
-        request.set_for_update_ts(start_ts);
-        request.set_lock_ttl(3000);
-        request.set_primary_lock(key.clone());
-        let mut mutation = kvrpcpb::Mutation::default();
-        mutation.set_op(kvrpcpb::Op::PessimisticLock);
-        mutation.set_key(key);
-        request.mut_mutations().push(mutation);
         Request::PessimisticLock(request)
     }
 
@@ -505,11 +495,9 @@ fn transit_time_counts_against_the_deadline() {
         world.stepper.run_until_stalled();
     };
     let rollback = |start_ts: u64| {
-        let mut request = kvrpcpb::PessimisticRollbackRequest::default();
+        let key = start_ts.to_be_bytes();
+        let mut request = requests::pessimistic_rollback([key], start_ts, start_ts);
         request.set_context(world.region.context());
-        request.set_start_version(start_ts);
-        request.set_for_update_ts(start_ts);
-        request.mut_keys().push(start_ts.to_be_bytes().to_vec());
         Request::PessimisticRollback(request)
     };
     let requests = |start_ts: u64| {

@@ -16,22 +16,20 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use protobuf::Message as _;
 use service::rpc_table::RPCS;
+use test_tools::requests;
 
 use crate::fixture::{CLUSTER, Fixture, STORE};
 use crate::stream::{Stream, case_of_reply, case_of_request, served, unserved};
 
 fn raw_get(fixture: &Fixture, key: &[u8]) -> Cmd {
-    let mut request = RawGetRequest::default();
+    let mut request = requests::raw_get(key);
     request.set_context(fixture.context());
-    request.set_key(key.to_vec());
     Cmd::RawGet(request)
 }
 
 fn raw_put(fixture: &Fixture, key: &[u8], value: &[u8]) -> Cmd {
-    let mut request = RawPutRequest::default();
+    let mut request = requests::raw_put(key, value);
     request.set_context(fixture.context());
-    request.set_key(key.to_vec());
-    request.set_value(value.to_vec());
     Cmd::RawPut(request)
 }
 
@@ -95,10 +93,8 @@ fn batched_responses_match_unary_responses() {
         (b"", 40),
         (b"k", 0),
     ] {
-        let mut request = GetRequest::default();
+        let mut request = requests::get(key, version);
         request.set_context(fixture.context());
-        request.set_key(key.to_vec());
-        request.set_version(version);
         let mut unary = fixture.client.kv_get(&request).unwrap();
         let Some(Reply::Get(mut batched)) = stream.ask(Some(Cmd::Get(request))) else {
             panic!("another type");
@@ -118,10 +114,9 @@ fn batched_responses_match_unary_responses() {
         assert_eq!(unary, batched);
     }
     // A region error, in a message with gets that succeed.
-    let mut elsewhere = RawGetRequest::default();
+    let mut elsewhere = requests::raw_get("k");
     elsewhere.set_context(fixture.context());
     elsewhere.mut_context().set_region_id(99);
-    elsewhere.set_key(b"k".to_vec());
     let unary = fixture.client.raw_get(&elsewhere).unwrap();
     stream.send([
         (1, Some(raw_get(&fixture, b"a"))),

@@ -15,7 +15,7 @@ use grpcio::{
     Environment, Method, MethodType, ServerBuilder, ServerCredentials,
 };
 use kv::{Engine as _, LocalEngine, LocalRegion};
-use kvproto::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
+use kvproto::kvrpcpb::{self, Context};
 use kvproto::tikvpb::{TikvClient, create_tikv};
 use lock_manager::NoDetector;
 use raft_transport::{RaftInbox, RaftService, ServiceIdentity, SnapshotInbox};
@@ -23,6 +23,7 @@ use runtime::Runtime;
 use service::{HealthService, InFlight, Service, ServiceParts, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
 use test_support::bytes_rpc;
+use test_tools::requests;
 use test_tools::tier::time_limit;
 use txn_types::TimeStamp;
 
@@ -40,6 +41,45 @@ pub(crate) struct Fixture {
     server: grpcio::Server,
     runtime: Runtime,
     pools: [yatp::Pool; 2],
+}
+
+/// A request that [`Fixture::call`] can send.
+pub(crate) trait UnaryRequest {
+    type Response;
+
+    fn send(self, client: &TikvClient, context: Context) -> grpcio::Result<Self::Response>;
+}
+
+macro_rules! unary_requests {
+    ($($rpc:ident($request:ident) -> $response:ident;)*) => {$(
+        impl UnaryRequest for kvrpcpb::$request {
+            type Response = kvrpcpb::$response;
+
+            fn send(
+                mut self,
+                client: &TikvClient,
+                context: Context,
+            ) -> grpcio::Result<Self::Response> {
+                self.set_context(context);
+                client.$rpc(&self)
+            }
+        }
+    )*};
+}
+
+unary_requests! {
+    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse;
+    kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse;
+    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
+    kv_commit(CommitRequest) -> CommitResponse;
+    kv_get(GetRequest) -> GetResponse;
+    kv_prewrite(PrewriteRequest) -> PrewriteResponse;
+    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
+    kv_scan(ScanRequest) -> ScanResponse;
+    kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
+    kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
+    raw_get(RawGetRequest) -> RawGetResponse;
+    raw_put(RawPutRequest) -> RawPutResponse;
 }
 
 /// A timestamp oracle that counts.
@@ -111,7 +151,10 @@ impl Fixture {
         let parts = ServiceParts {
             identity,
             clock: runtime.clock.clone(),
-            raft: add_inboxes(RaftService::new(identity), &runtime),
+            raft: add_inboxes(
+                RaftService::new(identity, security::Gate::default()),
+                &runtime,
+            ),
             access: None,
             forward_targets: None,
             grpc_yield: None,
@@ -160,6 +203,11 @@ impl Fixture {
         self.region.context()
     }
 
+    /// Sends a request to the region. Panics if the RPC itself fails.
+    pub(crate) fn call<R: UnaryRequest>(&self, request: R) -> R::Response {
+        request.send(&self.client, self.context()).unwrap()
+    }
+
     /// Finishes a flashback that an earlier request prepared.
     pub(crate) fn leave_flashback(&self) {
         let start_ts = self.engine.current_region().get_flashback_start_ts();
@@ -171,42 +219,15 @@ impl Fixture {
 
     /// Locks `key` with a value, in a transaction of which it is the primary.
     pub(crate) fn prewrite(&self, key: &[u8], value: &[u8], start_ts: u64) {
-        let response = self
-            .client
-            .kv_prewrite(&self.prewrite_request(key, value, start_ts))
-            .unwrap();
+        let response = self.call(requests::prewrite([requests::put(key, value)], start_ts));
         assert!(response.get_errors().is_empty(), "{response:?}");
         assert!(!response.has_region_error(), "{response:?}");
-    }
-
-    pub(crate) fn prewrite_request(
-        &self,
-        key: &[u8],
-        value: &[u8],
-        start_ts: u64,
-    ) -> PrewriteRequest {
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::Put);
-        mutation.set_key(key.to_vec());
-        mutation.set_value(value.to_vec());
-        let mut request = PrewriteRequest::default();
-        request.set_context(self.context());
-        request.mut_mutations().push(mutation);
-        request.set_primary_lock(key.to_vec());
-        request.set_start_version(start_ts);
-        request.set_lock_ttl(3000);
-        request
     }
 
     /// Writes `key` in a transaction of its own.
     pub(crate) fn put(&self, key: &[u8], value: &[u8], start_ts: u64, commit_ts: u64) {
         self.prewrite(key, value, start_ts);
-        let mut request = kvproto::kvrpcpb::CommitRequest::default();
-        request.set_context(self.context());
-        request.set_start_version(start_ts);
-        request.set_commit_version(commit_ts);
-        request.mut_keys().push(key.to_vec());
-        let response = self.client.kv_commit(&request).unwrap();
+        let response = self.call(requests::commit([key], start_ts, commit_ts));
         assert!(
             !response.has_error() && !response.has_region_error(),
             "{response:?}"

@@ -1,23 +1,17 @@
 //! The success paths of the raw RPCs.
 
 use kvproto::kvrpcpb::*;
+use test_tools::requests;
 
 use crate::fixture::Fixture;
 
 fn put(fixture: &Fixture, key: &[u8], value: &[u8]) {
-    let mut request = RawPutRequest::default();
-    request.set_context(fixture.context());
-    request.set_key(key.to_vec());
-    request.set_value(value.to_vec());
-    let response = fixture.client.raw_put(&request).unwrap();
+    let response = fixture.call(requests::raw_put(key, value));
     assert_eq!(response, RawPutResponse::default());
 }
 
 fn get(fixture: &Fixture, key: &[u8]) -> Option<Vec<u8>> {
-    let mut request = RawGetRequest::default();
-    request.set_context(fixture.context());
-    request.set_key(key.to_vec());
-    let mut response = fixture.client.raw_get(&request).unwrap();
+    let mut response = fixture.call(requests::raw_get(key));
     assert!(
         response.get_error().is_empty() && !response.has_region_error(),
         "{response:?}"
@@ -62,10 +56,7 @@ fn batches() {
     let mut request = RawBatchPutRequest::default();
     request.set_context(fixture.context());
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3")] {
-        let mut pair = KvPair::default();
-        pair.set_key(key.into());
-        pair.set_value(value.into());
-        request.mut_pairs().push(pair);
+        request.mut_pairs().push(requests::pair(key, value));
     }
     let response = fixture.client.raw_batch_put(&request).unwrap();
     assert_eq!(response, RawBatchPutResponse::default());
@@ -128,10 +119,7 @@ fn scans_of_several_ranges() {
         let mut request = RawBatchScanRequest::default();
         request.set_context(fixture.context());
         for (start, end) in ranges {
-            let mut range = KeyRange::default();
-            range.set_start_key((*start).into());
-            range.set_end_key((*end).into());
-            request.mut_ranges().push(range);
+            request.mut_ranges().push(requests::range(start, end));
         }
         request.set_each_limit(10);
         request.set_reverse(reverse);
@@ -168,10 +156,7 @@ fn delete_range_and_checksum() {
     }
     let mut request = RawChecksumRequest::default();
     request.set_context(fixture.context());
-    let mut range = KeyRange::default();
-    range.set_start_key(b"a".to_vec());
-    range.set_end_key(b"c".to_vec());
-    request.mut_ranges().push(range);
+    request.mut_ranges().push(requests::range("a", "c"));
     let response = fixture.client.raw_checksum(&request).unwrap();
     assert_eq!(
         (response.get_total_kvs(), response.get_total_bytes()),
@@ -223,14 +208,8 @@ fn compare_and_swap() {
 #[test]
 fn column_families_are_separate() {
     let fixture = Fixture::new();
-    let mut request = RawPutRequest::default();
-    request.set_context(fixture.context());
-    request.set_key(b"k".to_vec());
-    request.set_value(b"v".to_vec());
+    let mut request = requests::raw_put("k", "v");
     request.set_cf("write".to_owned());
-    assert_eq!(
-        fixture.client.raw_put(&request).unwrap(),
-        RawPutResponse::default()
-    );
+    assert_eq!(fixture.call(request), RawPutResponse::default());
     assert_eq!(get(&fixture, b"k"), None);
 }

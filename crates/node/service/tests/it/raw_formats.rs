@@ -3,6 +3,7 @@
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
 use kvproto::kvrpcpb::*;
+use test_tools::requests;
 
 use crate::fixture::Fixture;
 
@@ -33,10 +34,8 @@ impl Store {
     }
 
     fn put(&self, name: &str, ttl: u64) -> RawPutResponse {
-        let mut request = RawPutRequest::default();
+        let mut request = requests::raw_put(self.key(name), name);
         request.set_context(self.context());
-        request.set_key(self.key(name));
-        request.set_value(name.as_bytes().to_vec());
         request.set_ttl(ttl);
         self.fixture.client.raw_put(&request).unwrap()
     }
@@ -49,9 +48,7 @@ impl Store {
     }
 
     fn names(&self) -> Vec<String> {
-        let mut range = KeyRange::default();
-        range.set_start_key(self.key("a"));
-        range.set_end_key(self.key("z"));
+        let range = requests::range(self.key("a"), self.key("z"));
         let mut request = RawBatchScanRequest::default();
         request.set_context(self.context());
         request.mut_ranges().push(range);
@@ -105,9 +102,7 @@ fn time_to_live<F: KvFormat>() {
     let mut request = RawBatchPutRequest::default();
     request.set_context(store.context());
     for name in ["a", "b"] {
-        let mut pair = KvPair::default();
-        pair.set_key(store.key(name));
-        request.mut_pairs().push(pair);
+        request.pairs.push(requests::pair(store.key(name), ""));
     }
     request.set_ttl(70);
     let client = &store.fixture.client;
@@ -194,11 +189,7 @@ fn destroying_takes_transactional_data_of_every_kind() {
         store.destroy(b"a", b"d"),
         UnsafeDestroyRangeResponse::default()
     );
-    let mut request = ScanRequest::default();
-    request.set_context(fixture.context());
-    request.set_version(u64::MAX);
-    request.set_limit(10);
-    let response = fixture.client.kv_scan(&request).unwrap();
+    let response = fixture.call(requests::scan("", 10, u64::MAX));
     let keys: Vec<&[u8]> = response.get_pairs().iter().map(KvPair::get_key).collect();
     assert_eq!(keys, [b"d"]);
     let mut request = MvccGetByKeyRequest::default();

@@ -15,6 +15,7 @@ use protobuf::Message;
 use service::rpc_table::RPCS;
 use test_support::streams;
 
+use crate::bad_input::requests;
 use crate::fixture::Fixture;
 
 /// A client of one stream.
@@ -136,208 +137,28 @@ pub(crate) fn case_of_reply(reply: &Option<Reply>) -> Option<u32> {
     case(&response.write_to_bytes().unwrap())
 }
 
-/// Adds a request of one case to the list.
-macro_rules! cmd {
-    ($all:ident, $context:ident, $case:ident, $request:ty, |$req:ident| $fill:expr) => {{
-        let mut $req = <$request>::default();
-        $req.set_context($context.clone());
-        $fill;
-        $all.push(Cmd::$case($req));
-    }};
-}
-
-/// A request of each case that is served.
+/// Returns a request of each case that is served.
 pub(crate) fn served(context: &Context) -> Vec<Cmd> {
-    let mut all = Vec::new();
-    of_transactions(context, &mut all);
-    of_locks(context, &mut all);
-    of_raw_data(context, &mut all);
+    let unary = requests(context).into_iter();
+    let mut all = Vec::from_iter(unary.filter_map(|(rpc, bytes)| command(rpc, &bytes)));
+
+    // These cover what the unary requests do not: a checksum, an empty status and an open range.
+    for cmd in &mut all {
+        match cmd {
+            Cmd::Coprocessor(request) => {
+                *request = kvproto::coprocessor::Request::default();
+                request.set_context(context.clone());
+                request.set_tp(coprocessor::CHECKSUM);
+                request.set_start_ts(9);
+            }
+            Cmd::BroadcastTxnStatus(request) => request.txn_status[0] = TxnStatus::default(),
+            Cmd::RawBatchScan(request) => request.ranges[0] = KeyRange::default(),
+            _ => {}
+        }
+    }
+
     all.push(Cmd::Empty(BatchCommandsEmptyRequest::default()));
     all
-}
-
-fn of_transactions(context: &Context, all: &mut Vec<Cmd>) {
-    let key = || b"k".to_vec();
-    cmd!(all, context, Get, GetRequest, |req| {
-        req.set_key(key());
-        req.set_version(9);
-    });
-    cmd!(all, context, Scan, ScanRequest, |req| {
-        req.set_limit(1);
-        req.set_version(9);
-    });
-    cmd!(
-        all,
-        context,
-        Coprocessor,
-        kvproto::coprocessor::Request,
-        |req| {
-            req.set_tp(coprocessor::CHECKSUM);
-            req.set_start_ts(9);
-        }
-    );
-    cmd!(all, context, Prewrite, PrewriteRequest, |req| {
-        let mut mutation = Mutation::default();
-        mutation.set_key(key());
-        req.mut_mutations().push(mutation);
-        req.set_primary_lock(key());
-        req.set_start_version(9);
-    });
-    cmd!(all, context, Flush, FlushRequest, |req| {
-        let mut mutation = Mutation::default();
-        mutation.set_key(key());
-        req.mut_mutations().push(mutation);
-        req.set_primary_key(key());
-        req.set_start_ts(9);
-        req.set_generation(1);
-    });
-    cmd!(all, context, BufferBatchGet, BufferBatchGetRequest, |req| {
-        req.mut_keys().push(key());
-        req.set_version(9);
-    });
-    cmd!(
-        all,
-        context,
-        BroadcastTxnStatus,
-        BroadcastTxnStatusRequest,
-        |req| {
-            req.mut_txn_status().push(TxnStatus::default());
-        }
-    );
-    cmd!(all, context, Commit, CommitRequest, |req| {
-        req.mut_keys().push(key());
-        req.set_start_version(9);
-        req.set_commit_version(10);
-    });
-    cmd!(all, context, Cleanup, CleanupRequest, |req| {
-        req.set_key(key());
-        req.set_start_version(9);
-    });
-    cmd!(all, context, BatchGet, BatchGetRequest, |req| {
-        req.mut_keys().push(key());
-        req.set_version(9);
-    });
-    cmd!(all, context, BatchRollback, BatchRollbackRequest, |req| {
-        req.mut_keys().push(key());
-        req.set_start_version(9);
-    });
-}
-
-/// Adds the requests for locks and ranges.
-fn of_locks(context: &Context, all: &mut Vec<Cmd>) {
-    let key = || b"k".to_vec();
-    cmd!(all, context, ScanLock, ScanLockRequest, |req| req
-        .set_max_version(9));
-    cmd!(all, context, ResolveLock, ResolveLockRequest, |req| req
-        .set_start_version(9));
-    cmd!(all, context, DeleteRange, DeleteRangeRequest, |req| req
-        .set_end_key(key()));
-    // A range that no other request touches.
-    cmd!(
-        all,
-        context,
-        PrepareFlashbackToVersion,
-        PrepareFlashbackToVersionRequest,
-        |req| {
-            req.set_start_key(b"zz".to_vec());
-            req.set_version(8);
-            req.set_start_ts(9);
-        }
-    );
-    cmd!(
-        all,
-        context,
-        FlashbackToVersion,
-        FlashbackToVersionRequest,
-        |req| {
-            req.set_start_key(b"zz".to_vec());
-            req.set_version(8);
-            req.set_start_ts(9);
-            req.set_commit_ts(10);
-        }
-    );
-    cmd!(all, context, TxnHeartBeat, TxnHeartBeatRequest, |req| {
-        req.set_primary_lock(key());
-        req.set_start_version(9);
-    });
-    cmd!(
-        all,
-        context,
-        PessimisticLock,
-        PessimisticLockRequest,
-        |req| {
-            let mut mutation = Mutation::default();
-            mutation.set_op(Op::PessimisticLock);
-            mutation.set_key(key());
-            req.mut_mutations().push(mutation);
-            req.set_primary_lock(key());
-            req.set_start_version(9);
-            req.set_for_update_ts(9);
-            req.set_wait_timeout(-1);
-        }
-    );
-    cmd!(
-        all,
-        context,
-        PessimisticRollback,
-        PessimisticRollbackRequest,
-        |req| {
-            req.mut_keys().push(key());
-            req.set_start_version(9);
-        }
-    );
-    cmd!(
-        all,
-        context,
-        CheckSecondaryLocks,
-        CheckSecondaryLocksRequest,
-        |req| {
-            req.mut_keys().push(key());
-            req.set_start_version(9);
-        }
-    );
-    cmd!(all, context, CheckTxnStatus, CheckTxnStatusRequest, |req| {
-        req.set_primary_key(key());
-        req.set_lock_ts(9);
-    });
-}
-
-/// Adds the raw requests and those for the whole store.
-fn of_raw_data(context: &Context, all: &mut Vec<Cmd>) {
-    let key = || b"k".to_vec();
-    cmd!(all, context, RawGet, RawGetRequest, |req| req
-        .set_key(key()));
-    cmd!(all, context, RawBatchGet, RawBatchGetRequest, |req| req
-        .mut_keys()
-        .push(key()));
-    cmd!(all, context, RawPut, RawPutRequest, |req| req
-        .set_key(key()));
-    cmd!(all, context, RawBatchPut, RawBatchPutRequest, |req| {
-        let mut pair = KvPair::default();
-        pair.set_key(key());
-        req.mut_pairs().push(pair);
-    });
-    cmd!(all, context, RawDelete, RawDeleteRequest, |req| req
-        .set_key(key()));
-    cmd!(all, context, RawBatchDelete, RawBatchDeleteRequest, |req| {
-        req.mut_keys().push(key())
-    });
-    cmd!(all, context, RawScan, RawScanRequest, |req| req
-        .set_limit(1));
-    cmd!(all, context, RawDeleteRange, RawDeleteRangeRequest, |req| {
-        req.set_end_key(key())
-    });
-    cmd!(all, context, RawBatchScan, RawBatchScanRequest, |req| {
-        req.mut_ranges().push(KeyRange::default());
-        req.set_each_limit(1);
-    });
-    cmd!(
-        all,
-        context,
-        GetHealthFeedback,
-        GetHealthFeedbackRequest,
-        |_req| {}
-    );
 }
 
 /// Returns a request for each unsupported case.

@@ -1,16 +1,14 @@
 //! The transactional RPCs: reads, both commit phases, and the resolution of abandoned locks.
 
 use kvproto::kvrpcpb::*;
+use test_tools::requests::{self, prewrite, put};
 
 use crate::fixture::Fixture;
 
 fn get(fixture: &Fixture, key: &[u8], version: u64) -> GetResponse {
-    let mut request = GetRequest::default();
-    request.set_context(fixture.context());
-    request.set_key(key.to_vec());
-    request.set_version(version);
+    let mut request = requests::get(key, version);
     request.set_need_commit_ts(true);
-    let response = fixture.client.kv_get(&request).unwrap();
+    let response = fixture.call(request);
     assert!(!response.has_region_error(), "{response:?}");
     response
 }
@@ -73,12 +71,9 @@ fn scans_in_both_directions() {
         fixture.put(key.as_bytes(), key.as_bytes(), 10, 20);
     }
     let scan = |change: fn(&mut ScanRequest)| {
-        let mut request = ScanRequest::default();
-        request.set_context(fixture.context());
-        request.set_limit(10);
-        request.set_version(30);
+        let mut request = requests::scan("", 10, 30);
         change(&mut request);
-        let response = fixture.client.kv_scan(&request).unwrap();
+        let response = fixture.call(request);
         assert!(
             !response.has_error() && !response.has_region_error(),
             "{response:?}"
@@ -113,8 +108,7 @@ fn scans_in_both_directions() {
 fn conflicts_and_retries() {
     let fixture = Fixture::new();
     fixture.put(b"k", b"v", 10, 20);
-    let request = fixture.prewrite_request(b"k", b"w", 15);
-    let response = fixture.client.kv_prewrite(&request).unwrap();
+    let response = fixture.call(prewrite([put("k", "w")], 15));
     let error = &response.get_errors()[0];
     let conflict = error.get_conflict();
     assert_eq!(conflict.get_start_ts(), 15);
@@ -129,21 +123,9 @@ fn conflicts_and_retries() {
     assert!(error.get_retryable().contains("WriteConflict"), "{error:?}");
 
     // A repeated commit returns the same response.
-    let mut request = CommitRequest::default();
-    request.set_context(fixture.context());
-    request.set_start_version(10);
-    request.set_commit_version(20);
-    request.mut_keys().push(b"k".to_vec());
-    assert_eq!(
-        fixture
-            .client
-            .kv_commit(&request)
-            .unwrap()
-            .get_commit_version(),
-        20
-    );
-    request.set_start_version(11);
-    let response = fixture.client.kv_commit(&request).unwrap();
+    let repeated = fixture.call(requests::commit(["k"], 10, 20));
+    assert_eq!(repeated.get_commit_version(), 20);
+    let response = fixture.call(requests::commit(["k"], 11, 20));
     assert_eq!(
         response.get_error().get_txn_lock_not_found().get_key(),
         b"k"
@@ -161,33 +143,15 @@ fn conflicts_and_retries() {
 fn rollback_cleanup_and_heart_beat() {
     let fixture = Fixture::new();
     fixture.prewrite(b"a", b"1", 10);
-    let mut request = TxnHeartBeatRequest::default();
-    request.set_context(fixture.context());
-    request.set_primary_lock(b"a".to_vec());
-    request.set_start_version(10);
-    request.set_advise_lock_ttl(9000);
-    assert_eq!(
-        fixture
-            .client
-            .kv_txn_heart_beat(&request)
-            .unwrap()
-            .get_lock_ttl(),
-        9000
-    );
+    let response = fixture.call(requests::heartbeat("a", 10, 9000));
+    assert_eq!(response.get_lock_ttl(), 9000);
 
-    let mut request = BatchRollbackRequest::default();
-    request.set_context(fixture.context());
-    request.set_start_version(10);
-    request.mut_keys().push(b"a".to_vec());
-    let response = fixture.client.kv_batch_rollback(&request).unwrap();
+    let response = fixture.call(requests::rollback(["a"], 10));
     assert!(
         !response.has_error() && !response.has_region_error(),
         "{response:?}"
     );
-    let response = fixture
-        .client
-        .kv_prewrite(&fixture.prewrite_request(b"a", b"1", 10))
-        .unwrap();
+    let response = fixture.call(prewrite([put("a", "1")], 10));
     let reason = response.get_errors()[0].get_conflict().get_reason();
     assert_eq!(reason, WriteConflict_Reason::SelfRolledBack);
 
@@ -223,14 +187,10 @@ fn status_of_a_transaction() {
     let fixture = Fixture::new();
     let start = ts(1000);
     let status = |lock_ts, caller, current, rollback| {
-        let mut request = CheckTxnStatusRequest::default();
-        request.set_context(fixture.context());
-        request.set_primary_key(b"p".to_vec());
-        request.set_lock_ts(lock_ts);
+        let mut request = requests::check_txn_status("p", lock_ts, current);
         request.set_caller_start_ts(caller);
-        request.set_current_ts(current);
         request.set_rollback_if_not_exist(rollback);
-        let response = fixture.client.kv_check_txn_status(&request).unwrap();
+        let response = fixture.call(request);
         assert!(!response.has_region_error(), "{response:?}");
         response
     };
@@ -267,24 +227,12 @@ fn status_of_a_transaction() {
 #[test]
 fn status_check_on_a_secondary_names_the_primary() {
     let fixture = Fixture::new();
-    let mut prewrite = PrewriteRequest::default();
-    prewrite.set_context(fixture.context());
-    prewrite.set_primary_lock(b"p".to_vec());
-    prewrite.set_start_version(ts(1000));
-    prewrite.set_lock_ttl(3000);
-    let mut mutation = Mutation::default();
-    mutation.set_key(b"s".to_vec());
-    mutation.set_value(b"v".to_vec());
-    prewrite.mut_mutations().push(mutation);
-    let prewritten = fixture.client.kv_prewrite(&prewrite).unwrap();
+    let mut request = prewrite([put("s", "v")], ts(1000));
+    request.set_primary_lock(b"p".to_vec());
+    let prewritten = fixture.call(request);
     assert!(prewritten.get_errors().is_empty(), "{prewritten:?}");
 
-    let mut request = CheckTxnStatusRequest::default();
-    request.set_context(fixture.context());
-    request.set_primary_key(b"s".to_vec());
-    request.set_lock_ts(ts(1000));
-    request.set_current_ts(ts(1001));
-    let response = fixture.client.kv_check_txn_status(&request).unwrap();
+    let response = fixture.call(requests::check_txn_status("s", ts(1000), ts(1001)));
     assert_eq!(response.get_lock_info().get_key(), b"p", "{response:?}");
     assert_eq!(response.get_lock_info().get_primary_lock(), b"p");
 }
@@ -296,10 +244,7 @@ fn locks_are_found_and_resolved() {
         fixture.prewrite(key.as_bytes(), b"v", start_ts);
     }
     let locks = || {
-        let mut request = ScanLockRequest::default();
-        request.set_context(fixture.context());
-        request.set_max_version(11);
-        let response = fixture.client.kv_scan_lock(&request).unwrap();
+        let response = fixture.call(requests::scan_lock(11));
         assert!(
             !response.has_error() && !response.has_region_error(),
             "{response:?}"
@@ -312,12 +257,9 @@ fn locks_are_found_and_resolved() {
     };
     assert_eq!(locks(), [10, 11]);
 
-    let mut lite = ResolveLockRequest::default();
-    lite.set_context(fixture.context());
-    lite.set_start_version(10);
-    lite.set_commit_version(20);
+    let mut lite = requests::resolve_lock(10, 20);
     lite.mut_keys().push(b"a".to_vec());
-    let response = fixture.client.kv_resolve_lock(&lite).unwrap();
+    let response = fixture.call(lite);
     assert!(
         !response.has_error() && !response.has_region_error(),
         "{response:?}"
@@ -326,11 +268,10 @@ fn locks_are_found_and_resolved() {
     assert_eq!(get(&fixture, b"a", 20).get_value(), b"v");
 
     let mut batch = ResolveLockRequest::default();
-    batch.set_context(fixture.context());
     let mut info = TxnInfo::default();
     info.set_txn(11);
     batch.mut_txn_infos().push(info);
-    let response = fixture.client.kv_resolve_lock(&batch).unwrap();
+    let response = fixture.call(batch);
     assert!(
         !response.has_error() && !response.has_region_error(),
         "{response:?}"
@@ -338,11 +279,7 @@ fn locks_are_found_and_resolved() {
     assert_eq!(locks(), Vec::<u64>::new());
     assert!(get(&fixture, b"b", 20).get_not_found());
 
-    let mut full = ResolveLockRequest::default();
-    full.set_context(fixture.context());
-    full.set_start_version(12);
-    full.set_commit_version(21);
-    let response = fixture.client.kv_resolve_lock(&full).unwrap();
+    let response = fixture.call(requests::resolve_lock(12, 21));
     assert!(
         !response.has_error() && !response.has_region_error(),
         "{response:?}"
@@ -389,20 +326,16 @@ fn mvcc_history_is_read_and_deleted() {
 fn the_server_chooses_the_timestamp_of_async_and_one_phase_commits() {
     let fixture = Fixture::new();
     get(&fixture, b"p", 50);
-    let mut request = fixture.prewrite_request(b"p", b"v", 10);
+    let mut request = prewrite([put("p", "v")], 10);
     request.set_use_async_commit(true);
     request.set_secondaries(vec![b"s".to_vec()].into());
-    let response = fixture.client.kv_prewrite(&request).unwrap();
+    let response = fixture.call(request);
     assert!(response.get_errors().is_empty(), "{response:?}");
     assert_eq!(response.get_min_commit_ts(), 51);
     assert_eq!(response.get_one_pc_commit_ts(), 0);
 
-    let mut secondaries = CheckSecondaryLocksRequest::default();
-    secondaries.set_context(fixture.context());
-    secondaries.set_start_version(10);
-    secondaries.set_keys(vec![b"p".to_vec()].into());
-    let check = |request: &_| fixture.client.kv_check_secondary_locks(request).unwrap();
-    let response = check(&secondaries);
+    let check = |key, start_ts| fixture.call(requests::check_secondary_locks([key], start_ts));
+    let response = check("p", 10);
     assert_eq!(response.get_locks().len(), 1);
     let lock = &response.get_locks()[0];
     assert!(lock.get_use_async_commit());
@@ -410,21 +343,18 @@ fn the_server_chooses_the_timestamp_of_async_and_one_phase_commits() {
     assert_eq!(lock.get_secondaries(), [b"s".to_vec()]);
     assert!(response.has_exec_details_v2());
 
-    secondaries.set_keys(vec![b"s".to_vec()].into());
-    let response = check(&secondaries);
+    let response = check("s", 10);
     assert!(!response.has_error() && !response.has_region_error());
     assert!(response.get_locks().is_empty());
     assert_eq!(response.get_commit_ts(), 0);
 
-    let mut request = fixture.prewrite_request(b"k", b"v", 60);
+    let mut request = prewrite([put("k", "v")], 60);
     request.set_try_one_pc(true);
-    let response = fixture.client.kv_prewrite(&request).unwrap();
+    let response = fixture.call(request);
     assert_eq!(response.get_one_pc_commit_ts(), 61);
     assert_eq!(response.get_min_commit_ts(), 0);
     assert_eq!(get(&fixture, b"k", 61).get_commit_ts(), 61);
-    secondaries.set_keys(vec![b"k".to_vec()].into());
-    secondaries.set_start_version(60);
-    assert_eq!(check(&secondaries).get_commit_ts(), 61);
+    assert_eq!(check("k", 60).get_commit_ts(), 61);
 }
 
 #[test]
@@ -433,10 +363,7 @@ fn read_index_is_served_with_a_single_replica() {
     let mut request = ReadIndexRequest::default();
     request.set_context(fixture.context());
     request.set_start_ts(50);
-    let mut range = KeyRange::default();
-    range.set_start_key(b"a".to_vec());
-    range.set_end_key(b"m".to_vec());
-    request.mut_ranges().push(range);
+    request.mut_ranges().push(requests::range("a", "m"));
     let ask = || fixture.client.read_index(&request).unwrap();
     assert_eq!(ask(), ReadIndexResponse::default());
 

@@ -37,25 +37,15 @@ fn measure(world: &World, request: Request) -> (Cost, Response) {
 }
 
 fn one_phase_commit(world: &World, start_ts: u64) -> Request {
-    let mut mutation = kvrpcpb::Mutation::default();
-    mutation.set_key(KEY.to_vec());
-    mutation.set_value(b"value".to_vec());
-
-    let mut request = kvrpcpb::PrewriteRequest::default();
+    let mut request = requests::prewrite([requests::put(KEY, "value")], start_ts);
     request.set_context(world.region.context());
-    request.set_start_version(start_ts);
-    request.set_primary_lock(KEY.to_vec());
-    request.set_lock_ttl(3000);
     request.set_try_one_pc(true);
-    request.mut_mutations().push(mutation);
     Request::Prewrite(request)
 }
 
 fn get(world: &World, ts: u64) -> Request {
-    let mut request = kvrpcpb::GetRequest::default();
+    let mut request = requests::get(KEY, ts);
     request.set_context(world.region.context());
-    request.set_key(KEY.to_vec());
-    request.set_version(ts);
     Request::Get(request)
 }
 

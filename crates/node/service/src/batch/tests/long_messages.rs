@@ -62,10 +62,8 @@ fn backlog_overflow_is_rejected_as_busy() {
     limits.max_write_size.0 = 2 << 20;
     limits.memory_quota.0 = 16 << 20;
     world.service.storage.reconfigure(&limits);
-    let mut rollback = kvrpcpb::BatchRollbackRequest::default();
+    let mut rollback = requests::rollback(["k"], 7);
     rollback.set_context(world.region.context());
-    rollback.set_start_version(7);
-    rollback.mut_keys().push(b"k".to_vec());
     let puts = (0..PUTS).map(|id| (id, world.raw_put(&id.to_be_bytes(), &vec![b'v'; VALUE])));
     let message = message(puts.chain([(PUTS, Request::BatchRollback(rollback))]));
     world

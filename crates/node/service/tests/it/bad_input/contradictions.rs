@@ -1,8 +1,12 @@
 //! Requests that contradict themselves or refer to something that does not exist.
 
 use kvproto::kvrpcpb::*;
+use test_tools::requests::{
+    check_secondary_locks, check_txn_status, commit, get, heartbeat, mutation, pair,
+    pessimistic_rollback, put, raw_get, rollback, scan, scan_lock,
+};
 
-use super::{Bad, KEY, TOO_LARGE, bad, locking, mutation, pair, stays_up};
+use super::{Bad, KEY, TOO_LARGE, bad, locking, stays_up};
 use crate::fixture::Fixture;
 
 #[test]
@@ -13,14 +17,12 @@ fn invalid_flushes_are_rejected() {
         expected,
     };
     bad!(bad("generation: 0"), kv_flush, FlushRequest, |req| {
-        req.mut_mutations().push(mutation(KEY, Vec::new()));
+        req.mut_mutations().push(put(KEY, ""));
         req.set_primary_key(KEY.to_vec());
         req.set_start_ts(9);
     });
     bad!(bad("SharedLock"), kv_flush, FlushRequest, |req| {
-        let mut shared = mutation(KEY, Vec::new());
-        shared.set_op(Op::SharedLock);
-        req.mut_mutations().push(shared);
+        req.mut_mutations().push(mutation(Op::SharedLock, KEY));
         req.set_primary_key(KEY.to_vec());
         req.set_start_ts(9);
         req.set_generation(1);
@@ -28,7 +30,7 @@ fn invalid_flushes_are_rejected() {
     bad!(bad("raft_entry_too_large"), kv_flush, FlushRequest, |req| {
         for key in [b"a", b"b"] {
             let half = vec![0; TOO_LARGE / 2];
-            req.mut_mutations().push(mutation(key, half));
+            req.mut_mutations().push(put(key, half));
         }
         req.set_primary_key(KEY.to_vec());
         req.set_start_ts(9);
@@ -93,21 +95,17 @@ fn invalid_timestamps_are_rejected() {
             );
         }
         bad!(bad, kv_prewrite, PrewriteRequest, |req| {
-            req.mut_mutations().push(mutation(KEY, Vec::new()));
+            req.mut_mutations().push(put(KEY, ""));
             req.set_primary_lock(KEY.to_vec());
             req.set_start_version(ts);
         });
         bad!(bad, kv_flush, FlushRequest, |req| {
-            req.mut_mutations().push(mutation(KEY, Vec::new()));
+            req.mut_mutations().push(put(KEY, ""));
             req.set_primary_key(KEY.to_vec());
             req.set_start_ts(ts);
             req.set_generation(1);
         });
-        bad!(bad, kv_commit, CommitRequest, |req| {
-            req.mut_keys().push(KEY.to_vec());
-            req.set_start_version(ts);
-            req.set_commit_version(10);
-        });
+        bad!(bad, kv_commit, commit([KEY], ts, 10));
         for (start_ts, for_update_ts) in [(ts, 9), (9, ts)] {
             bad!(bad, kv_pessimistic_lock, PessimisticLockRequest, |req| {
                 req.mut_mutations().push(locking(KEY));
@@ -119,37 +117,20 @@ fn invalid_timestamps_are_rejected() {
         bad!(
             bad,
             kv_pessimistic_rollback,
-            PessimisticRollbackRequest,
-            |req| {
-                req.mut_keys().push(KEY.to_vec());
-                req.set_start_version(ts);
-            }
+            pessimistic_rollback([KEY], ts, 0)
         );
         bad!(bad, kv_cleanup, CleanupRequest, |req| {
             req.set_key(KEY.to_vec());
             req.set_start_version(ts);
         });
-        bad!(bad, kv_batch_rollback, BatchRollbackRequest, |req| {
-            req.mut_keys().push(KEY.to_vec());
-            req.set_start_version(ts);
-        });
-        bad!(bad, kv_check_txn_status, CheckTxnStatusRequest, |req| {
-            req.set_primary_key(KEY.to_vec());
-            req.set_lock_ts(ts);
-        });
+        bad!(bad, kv_batch_rollback, rollback([KEY], ts));
+        bad!(bad, kv_check_txn_status, check_txn_status(KEY, ts, 0));
         bad!(
             bad,
             kv_check_secondary_locks,
-            CheckSecondaryLocksRequest,
-            |req| {
-                req.mut_keys().push(KEY.to_vec());
-                req.set_start_version(ts);
-            }
+            check_secondary_locks([KEY], ts)
         );
-        bad!(bad, kv_txn_heart_beat, TxnHeartBeatRequest, |req| {
-            req.set_primary_lock(KEY.to_vec());
-            req.set_start_version(ts);
-        });
+        bad!(bad, kv_txn_heart_beat, heartbeat(KEY, ts, 0));
         bad!(bad, kv_resolve_lock, ResolveLockRequest, |req| {
             req.mut_keys().push(KEY.to_vec());
             req.set_start_version(ts);
@@ -160,11 +141,7 @@ fn invalid_timestamps_are_rejected() {
             req.mut_txn_infos().push(info);
         });
     }
-    bad!(bad, kv_commit, CommitRequest, |req| {
-        req.mut_keys().push(KEY.to_vec());
-        req.set_start_version(9);
-        req.set_commit_version(u64::MAX);
-    });
+    bad!(bad, kv_commit, commit([KEY], 9, u64::MAX));
     stays_up(&fixture);
 }
 
@@ -176,10 +153,7 @@ fn before_the_first_timestamp_there_is_nothing() {
     let context = fixture.context();
     let client = &fixture.client;
 
-    let mut get = GetRequest::default();
-    get.set_context(context.clone());
-    get.set_key(KEY.to_vec());
-    let found = client.kv_get(&get).unwrap();
+    let found = fixture.call(get(KEY, 0));
     assert!(found.get_not_found() && !found.has_error(), "{found:?}");
 
     let mut batch_get = BatchGetRequest::default();
@@ -191,18 +165,13 @@ fn before_the_first_timestamp_there_is_nothing() {
         "{found:?}"
     );
 
-    let mut scan = ScanRequest::default();
-    scan.set_context(context.clone());
-    scan.set_limit(10);
-    let found = client.kv_scan(&scan).unwrap();
+    let found = fixture.call(scan("", 10, 0));
     assert!(
         found.get_pairs().is_empty() && !found.has_error(),
         "{found:?}"
     );
 
-    let mut locks = ScanLockRequest::default();
-    locks.set_context(context.clone());
-    let found = client.kv_scan_lock(&locks).unwrap();
+    let found = fixture.call(scan_lock(0));
     assert!(
         found.get_locks().is_empty() && !found.has_error(),
         "{found:?}"
@@ -244,11 +213,7 @@ fn lock_requests_that_contradict_themselves() {
         req.set_for_update_ts(9);
         req
     };
-    let shared = |key: &[u8]| {
-        let mut mutation = locking(key);
-        mutation.set_op(Op::SharedPessimisticLock);
-        mutation
-    };
+    let shared = |key: &[u8]| mutation(Op::SharedPessimisticLock, key);
     let force = |mut req: PessimisticLockRequest| {
         req.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
         req
@@ -256,10 +221,7 @@ fn lock_requests_that_contradict_themselves() {
     let mut blind = request(vec![locking(KEY)]);
     blind.set_lock_only_if_exists(true);
     for (expected, request) in [
-        (
-            "mutation type Put",
-            request(vec![mutation(KEY, Vec::new())]),
-        ),
+        ("mutation type Put", request(vec![put(KEY, "")])),
         (
             "shared and exclusive",
             request(vec![shared(KEY), locking(b"l")]),
@@ -305,7 +267,7 @@ fn unknown_column_families_are_rejected() {
             req.set_cf(cf());
         });
         bad!(bad, raw_batch_put, RawBatchPutRequest, |req| {
-            req.mut_pairs().push(pair(KEY, Vec::new()));
+            req.mut_pairs().push(pair(KEY, ""));
             req.set_cf(cf());
         });
         bad!(bad, raw_delete, RawDeleteRequest, |req| {
@@ -346,19 +308,16 @@ fn a_version_that_the_store_does_not_serve() {
     let fixture = Fixture::new();
     let mut context = fixture.context();
     context.set_api_version(APIVersion::V2);
-    let mut request = GetRequest::default();
+    let mut request = get(KEY, 9);
     request.set_context(context.clone());
-    request.set_key(KEY.to_vec());
-    request.set_version(9);
     let response = fixture.client.kv_get(&request).unwrap();
     let text = response.get_error().get_abort();
     assert!(
         text.starts_with("Api version in request does not match with TiKV storage"),
         "{text}"
     );
-    let mut request = RawGetRequest::default();
+    let mut request = raw_get(KEY);
     request.set_context(context);
-    request.set_key(KEY.to_vec());
     let response = fixture.client.raw_get(&request).unwrap();
     assert!(
         response.get_error().starts_with("Api version in request"),

@@ -2,6 +2,7 @@
 
 use kvproto::kvrpcpb::*;
 use protobuf::Message;
+use test_tools::requests::mutation;
 
 use crate::fixture::Fixture;
 use crate::stream::{self, Stream};
@@ -52,35 +53,24 @@ impl Bad<'_> {
     }
 }
 
-/// Each call fills a request and sends it: `bad!(check, rpc, Request, |req| ...)`.
+/// Sends a request that is given, `bad!(check, rpc, request)`, or that is filled in place,
+/// `bad!(check, rpc, Request, |req| ...)`.
 macro_rules! bad {
-    ($bad:expr, $rpc:ident, $request:ty, |$req:ident| $fill:expr) => {{
-        let mut request = <$request>::default();
+    ($bad:expr, $rpc:ident, $request:expr) => {{
+        let mut request = $request;
         request.set_context($bad.fixture.context());
-        let $req = &mut request;
-        $fill;
         $bad.check(stringify!($rpc), $bad.fixture.client.$rpc(&request));
         $bad.check_batched(stringify!($rpc), &request);
+    }};
+    ($bad:expr, $rpc:ident, $request:ty, |$req:ident| $fill:expr) => {{
+        let mut request = <$request>::default();
+        let $req = &mut request;
+        $fill;
+        bad!($bad, $rpc, request);
     }};
 }
 use bad;
 
-fn mutation(key: &[u8], value: Vec<u8>) -> Mutation {
-    let mut mutation = Mutation::default();
-    mutation.set_key(key.to_vec());
-    mutation.set_value(value);
-    mutation
-}
-
 fn locking(key: &[u8]) -> Mutation {
-    let mut mutation = mutation(key, Vec::new());
-    mutation.set_op(Op::PessimisticLock);
-    mutation
-}
-
-fn pair(key: &[u8], value: Vec<u8>) -> KvPair {
-    let mut pair = KvPair::default();
-    pair.set_key(key.to_vec());
-    pair.set_value(value);
-    pair
+    mutation(Op::PessimisticLock, key)
 }

@@ -3,16 +3,24 @@
 use kvproto::kvrpcpb::*;
 use protobuf::Message;
 use service::rpc_table::{RPCS, Rpc, Shape, State};
+use test_tools::requests::{
+    check_secondary_locks, check_txn_status, commit, get, heartbeat, pair, pessimistic_rollback,
+    put, range, raw_get, raw_put, resolve_lock, rollback, scan, scan_lock,
+};
 
 use super::{KEY, locking};
 
-/// Adds a request of one RPC to the list.
+/// Adds a request of one RPC to the list. The request is given, or is filled in place.
 macro_rules! request {
+    ($all:ident, $context:ident, $rpc:literal, $request:expr) => {{
+        let mut request = $request;
+        request.set_context($context.clone());
+        $all.push(($rpc, request.write_to_bytes().unwrap()));
+    }};
     ($all:ident, $context:ident, $rpc:literal, $request:ty, |$req:ident| $fill:expr) => {{
         let mut $req = <$request>::default();
-        $req.set_context($context.clone());
         $fill;
-        $all.push(($rpc, $req.write_to_bytes().unwrap()));
+        request!($all, $context, $rpc, $req);
     }};
 }
 
@@ -34,24 +42,15 @@ pub(crate) fn requests(context: &Context) -> Vec<(&'static str, Vec<u8>)> {
 
 fn of_transactions(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
     let key = || KEY.to_vec();
-    let mut mutation = Mutation::default();
-    mutation.set_key(key());
-    let flushed = mutation.clone();
-    request!(all, context, "KvGet", GetRequest, |req| {
-        req.set_key(key());
-        req.set_version(9);
-    });
-    request!(all, context, "KvScan", ScanRequest, |req| {
-        req.set_limit(1);
-        req.set_version(9);
-    });
+    request!(all, context, "KvGet", get(KEY, 9));
+    request!(all, context, "KvScan", scan("", 1, 9));
     request!(all, context, "KvPrewrite", PrewriteRequest, |req| {
-        req.mut_mutations().push(mutation);
+        req.mut_mutations().push(put(KEY, ""));
         req.set_primary_lock(key());
         req.set_start_version(9);
     });
     request!(all, context, "KvFlush", FlushRequest, |req| {
-        req.mut_mutations().push(flushed);
+        req.mut_mutations().push(put(KEY, ""));
         req.set_primary_key(key());
         req.set_start_ts(9);
         req.set_generation(1);
@@ -95,53 +94,33 @@ fn of_transactions(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
         all,
         context,
         "KVPessimisticRollback",
-        PessimisticRollbackRequest,
-        |req| {
-            req.mut_keys().push(key());
-            req.set_start_version(9);
-        }
+        pessimistic_rollback([KEY], 9, 0)
     );
     request!(
         all,
         context,
         "GetLockWaitInfo",
-        GetLockWaitInfoRequest,
-        |_req| {}
+        GetLockWaitInfoRequest::default()
     );
 }
 
 /// Adds the requests that check or resolve the status of transactions.
 fn of_their_ends(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
     let key = || KEY.to_vec();
-    request!(all, context, "KvTxnHeartBeat", TxnHeartBeatRequest, |req| {
-        req.set_primary_lock(key());
-        req.set_start_version(9);
-    });
+    request!(all, context, "KvTxnHeartBeat", heartbeat(KEY, 9, 0));
     request!(
         all,
         context,
         "KvCheckTxnStatus",
-        CheckTxnStatusRequest,
-        |req| {
-            req.set_primary_key(key());
-            req.set_lock_ts(9);
-        }
+        check_txn_status(KEY, 9, 0)
     );
     request!(
         all,
         context,
         "KvCheckSecondaryLocks",
-        CheckSecondaryLocksRequest,
-        |req| {
-            req.mut_keys().push(key());
-            req.set_start_version(9);
-        }
+        check_secondary_locks([KEY], 9)
     );
-    request!(all, context, "KvCommit", CommitRequest, |req| {
-        req.mut_keys().push(key());
-        req.set_start_version(9);
-        req.set_commit_version(10);
-    });
+    request!(all, context, "KvCommit", commit([KEY], 9, 10));
     request!(all, context, "KvCleanup", CleanupRequest, |req| {
         req.set_key(key());
         req.set_start_version(9);
@@ -150,20 +129,9 @@ fn of_their_ends(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
         req.mut_keys().push(key());
         req.set_version(9);
     });
-    request!(
-        all,
-        context,
-        "KvBatchRollback",
-        BatchRollbackRequest,
-        |req| {
-            req.mut_keys().push(key());
-            req.set_start_version(9);
-        }
-    );
-    request!(all, context, "KvScanLock", ScanLockRequest, |req| req
-        .set_max_version(9));
-    request!(all, context, "KvResolveLock", ResolveLockRequest, |req| req
-        .set_start_version(9));
+    request!(all, context, "KvBatchRollback", rollback([KEY], 9));
+    request!(all, context, "KvScanLock", scan_lock(9));
+    request!(all, context, "KvResolveLock", resolve_lock(9, 0));
     request!(all, context, "KvDeleteRange", DeleteRangeRequest, |req| req
         .set_end_key(key()));
     // A range that no other request touches; the second request finishes what the first starts.
@@ -195,17 +163,13 @@ fn of_their_ends(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
 /// Adds the raw requests and those for the whole store.
 fn of_raw_data(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
     let key = || KEY.to_vec();
-    let mut pair = KvPair::default();
-    pair.set_key(key());
-    let mut range = KeyRange::default();
-    range.set_start_key(key());
-    request!(all, context, "RawGet", RawGetRequest, |req| req
-        .set_key(key()));
+    let pair = pair(KEY, "");
+    let range = range(KEY, "");
+    request!(all, context, "RawGet", raw_get(KEY));
     request!(all, context, "RawBatchGet", RawBatchGetRequest, |req| req
         .mut_keys()
         .push(key()));
-    request!(all, context, "RawPut", RawPutRequest, |req| req
-        .set_key(key()));
+    request!(all, context, "RawPut", raw_put(KEY, ""));
     request!(all, context, "RawBatchPut", RawBatchPutRequest, |req| req
         .mut_pairs()
         .push(pair));
@@ -266,8 +230,7 @@ fn of_raw_data(context: &Context, all: &mut Vec<(&'static str, Vec<u8>)>) {
         all,
         context,
         "GetHealthFeedback",
-        GetHealthFeedbackRequest,
-        |_req| {}
+        GetHealthFeedbackRequest::default()
     );
 }
 

@@ -5,8 +5,12 @@ use kvproto::tikvpb::{
     BatchCommandsRequest_Request_oneof_cmd as Cmd,
     BatchCommandsResponse_Response_oneof_cmd as Reply,
 };
+use test_tools::requests::{
+    check_txn_status, commit, get, heartbeat, pair, pessimistic_rollback, prewrite, put, raw_get,
+    raw_put, resolve_lock, rollback,
+};
 
-use super::{Bad, KEY, TOO_LARGE, bad, locking, mutation, pair, stays_up};
+use super::{Bad, KEY, TOO_LARGE, bad, locking, stays_up};
 use crate::fixture::Fixture;
 use crate::stream::Stream;
 
@@ -14,18 +18,18 @@ const TOO_LONG: usize = 9 << 10;
 
 fn bad_keys(bad: &Bad<'_>, key: &[u8]) {
     bad!(bad, kv_prewrite, PrewriteRequest, |req| {
-        req.mut_mutations().push(mutation(key, Vec::new()));
+        req.mut_mutations().push(put(key, ""));
         req.set_primary_lock(KEY.to_vec());
         req.set_start_version(9);
     });
     bad!(bad, kv_prewrite, PrewriteRequest, |req| {
-        req.mut_mutations().push(mutation(KEY, Vec::new()));
+        req.mut_mutations().push(put(KEY, ""));
         req.set_primary_lock(key.to_vec());
         req.set_start_version(9);
     });
     for (flushed, primary) in [(key, KEY), (KEY, key)] {
         bad!(bad, kv_flush, FlushRequest, |req| {
-            req.mut_mutations().push(mutation(flushed, Vec::new()));
+            req.mut_mutations().push(put(flushed, ""));
             req.set_primary_key(primary.to_vec());
             req.set_start_ts(9);
             req.set_generation(1);
@@ -39,9 +43,9 @@ fn bad_keys(bad: &Bad<'_>, key: &[u8]) {
             req.set_for_update_ts(9);
         });
     }
-    bad!(bad, raw_put, RawPutRequest, |req| req.set_key(key.to_vec()));
+    bad!(bad, raw_put, raw_put(key, ""));
     bad!(bad, raw_batch_put, RawBatchPutRequest, |req| {
-        req.set_pairs(vec![pair(KEY, Vec::new()), pair(key, Vec::new())].into());
+        req.set_pairs(vec![pair(KEY, ""), pair(key, "")].into());
     });
     bad!(bad, raw_delete, RawDeleteRequest, |req| req
         .set_key(key.to_vec()));
@@ -55,32 +59,17 @@ fn bad_keys(bad: &Bad<'_>, key: &[u8]) {
 #[test]
 fn the_empty_key_is_a_key() {
     let fixture = Fixture::new();
-    let mut put = RawPutRequest::default();
-    put.set_context(fixture.context());
-    put.set_value(b"raw".to_vec());
-    let reply = fixture.client.raw_put(&put).unwrap();
+    let reply = fixture.call(raw_put("", "raw"));
     assert!(reply.get_error().is_empty(), "{reply:?}");
-    let mut get = RawGetRequest::default();
-    get.set_context(fixture.context());
-    assert_eq!(fixture.client.raw_get(&get).unwrap().get_value(), b"raw");
+    assert_eq!(fixture.call(raw_get("")).get_value(), b"raw");
 
-    let mut prewrite = PrewriteRequest::default();
-    prewrite.set_context(fixture.context());
-    prewrite.mut_mutations().push(mutation(b"", b"v".to_vec()));
-    prewrite.set_start_version(9);
-    let reply = fixture.client.kv_prewrite(&prewrite).unwrap();
+    let mut request = prewrite([put("", "v")], 9);
+    request.set_lock_ttl(0);
+    let reply = fixture.call(request);
     assert!(reply.get_errors().is_empty(), "{reply:?}");
-    let mut commit = CommitRequest::default();
-    commit.set_context(fixture.context());
-    commit.mut_keys().push(Vec::new());
-    commit.set_start_version(9);
-    commit.set_commit_version(10);
-    let reply = fixture.client.kv_commit(&commit).unwrap();
+    let reply = fixture.call(commit([""], 9, 10));
     assert!(!reply.has_error(), "{reply:?}");
-    let mut get = GetRequest::default();
-    get.set_context(fixture.context());
-    get.set_version(11);
-    assert_eq!(fixture.client.kv_get(&get).unwrap().get_value(), b"v");
+    assert_eq!(fixture.call(get("", 11)).get_value(), b"v");
     stays_up(&fixture);
 }
 
@@ -92,33 +81,15 @@ fn requests_that_finish_transactions_accept_the_empty_key() {
         expected,
     };
     let not_found = bad("txn_lock_not_found");
-    bad!(not_found, kv_commit, CommitRequest, |req| {
-        req.mut_keys().push(Vec::new());
-        req.set_start_version(9);
-        req.set_commit_version(10);
-    });
-    bad!(
-        bad("txn_not_found"),
-        kv_txn_heart_beat,
-        TxnHeartBeatRequest,
-        |req| req.set_start_version(9)
-    );
+    bad!(not_found, kv_commit, commit([""], 9, 10));
+    bad!(bad("txn_not_found"), kv_txn_heart_beat, heartbeat("", 9, 0));
     let unknown = bad("txn_not_found");
-    bad!(unknown, kv_check_txn_status, CheckTxnStatusRequest, |req| {
-        req.set_lock_ts(9)
-    });
-    let context = fixture.context();
-    let mut rollback = BatchRollbackRequest::default();
-    rollback.set_context(context.clone());
-    rollback.mut_keys().push(Vec::new());
-    rollback.set_start_version(9);
-    let response = fixture.client.kv_batch_rollback(&rollback).unwrap();
+    bad!(unknown, kv_check_txn_status, check_txn_status("", 9, 0));
+    let response = fixture.call(rollback([""], 9));
     assert!(!response.has_error() && !response.has_region_error());
-    let mut resolve = ResolveLockRequest::default();
-    resolve.set_context(context);
+    let mut resolve = resolve_lock(9, 0);
     resolve.mut_keys().push(Vec::new());
-    resolve.set_start_version(9);
-    let response = fixture.client.kv_resolve_lock(&resolve).unwrap();
+    let response = fixture.call(resolve);
     assert!(!response.has_error() && !response.has_region_error());
     stays_up(&fixture);
 }
@@ -149,27 +120,16 @@ fn keys_that_no_store_can_hold() {
         expected: "KeyTooLarge { size: 1048576, limit: 65536 }",
     };
     let long = || vec![b'k'; 1 << 20];
-    bad!(bad, kv_commit, CommitRequest, |req| {
-        req.mut_keys().push(long());
-        req.set_start_version(9);
-        req.set_commit_version(10);
-    });
+    bad!(bad, kv_commit, commit([long()], 9, 10));
     bad!(bad, kv_cleanup, CleanupRequest, |req| req.set_key(long()));
-    bad!(bad, kv_batch_rollback, BatchRollbackRequest, |req| {
-        req.mut_keys().push(long())
-    });
+    bad!(bad, kv_batch_rollback, rollback([long()], 0));
     bad!(
         bad,
         kv_pessimistic_rollback,
-        PessimisticRollbackRequest,
-        |req| { req.mut_keys().push(long()) }
+        pessimistic_rollback([long()], 0, 0)
     );
-    bad!(bad, kv_check_txn_status, CheckTxnStatusRequest, |req| {
-        req.set_primary_key(long())
-    });
-    bad!(bad, kv_txn_heart_beat, TxnHeartBeatRequest, |req| {
-        req.set_primary_lock(long())
-    });
+    bad!(bad, kv_check_txn_status, check_txn_status(long(), 0, 0));
+    bad!(bad, kv_txn_heart_beat, heartbeat(long(), 0, 0));
     bad!(bad, kv_resolve_lock, ResolveLockRequest, |req| {
         req.mut_keys().push(long())
     });
@@ -205,7 +165,7 @@ fn values_past_the_limit() {
         req.set_previous_not_exist(true);
     });
     bad!(bad, kv_prewrite, PrewriteRequest, |req| {
-        req.mut_mutations().push(mutation(KEY, vec![0; TOO_LARGE]));
+        req.mut_mutations().push(put(KEY, vec![0; TOO_LARGE]));
         req.set_primary_lock(KEY.to_vec());
         req.set_start_version(9);
     });
@@ -213,10 +173,8 @@ fn values_past_the_limit() {
 
     // Regardless of its size, only this request is rejected and the rest of its batch is served.
     let put = |key: &[u8], len| {
-        let mut request = RawPutRequest::default();
+        let mut request = raw_put(key, vec![0; len]);
         request.set_context(fixture.context());
-        request.set_key(key.to_vec());
-        request.set_value(vec![0; len]);
         request
     };
     let long = put(b"long", 40 << 20);
