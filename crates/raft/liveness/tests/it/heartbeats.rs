@@ -57,31 +57,21 @@ impl Transport for Network {
 
 #[test]
 fn silent_store_loses_support_within_500_ms() {
-    let stepper = Stepper::new(1);
-    let runtime = stepper.runtime();
-    let network = Network::of_three_stores(&runtime.clock, &Settings::default());
-    let stores = network.stores.clone();
-    let (stop, stopped) = shutdown_pair();
-    for store in &stores {
-        let others = [1, 2, 3, 4]
-            .into_iter()
-            .filter(|it| *it != store.store_id());
-        store.request_support_from(&others.collect::<Vec<_>>());
-        let task = run(
-            store.clone(),
-            network.clone(),
-            runtime.clone(),
-            stopped.clone(),
-        );
-        drop(runtime.spawner.spawn(task));
-    }
+    // Store 4 has no store liveness.
+    let Trio {
+        stepper,
+        network,
+        stop,
+    } = Trio::asking(&[1, 2, 3, 4], &Settings::default());
+    let stores = &network.stores;
+
     stepper.advance(Duration::from_secs(10));
     let heartbeats = std::mem::take(&mut *network.heartbeats.lock());
     assert!(
         (900..=920).contains(&heartbeats),
         "{heartbeats} heartbeats in 10 s"
     );
-    for store in &stores {
+    for store in stores {
         assert!(store.take_changes().given_up.is_empty());
         assert!(store.lacks_liveness(4) && !store.lacks_liveness(store.store_id() % 3 + 1));
     }
@@ -101,7 +91,7 @@ fn silent_store_loses_support_within_500_ms() {
     // A stuck store stops sending heartbeats, too.
     network.partitioned.lock().clear();
     stepper.advance(Duration::from_secs(1));
-    stores[1].begin_work(runtime.clock.now());
+    stores[1].begin_work(network.clock.now());
     stepper.advance(Duration::from_millis(1_400));
     assert!(!stores[0].has_withdrawn_support(1, (2, 2)));
     stepper.advance(Duration::from_millis(700));
@@ -117,11 +107,16 @@ fn silent_store_loses_support_within_500_ms() {
 struct Trio {
     stepper: Stepper,
     network: Arc<Network>,
-    _stop: ShutdownTrigger,
+    stop: ShutdownTrigger,
 }
 
 impl Trio {
     fn start(settings: &Settings) -> Trio {
+        Trio::asking(&[1, 2, 3], settings)
+    }
+
+    /// Starts the stores, each of which requests support from the others of `store_ids`.
+    fn asking(store_ids: &[u64], settings: &Settings) -> Trio {
         let stepper = Stepper::new(1);
         let runtime = stepper.runtime();
         let network = Network::of_three_stores(&runtime.clock, settings);
@@ -129,7 +124,7 @@ impl Trio {
 
         let (stop, stopped) = shutdown_pair();
         for store in stores {
-            let mut others = vec![1, 2, 3];
+            let mut others = store_ids.to_vec();
             others.retain(|store_id| *store_id != store.store_id());
             store.request_support_from(&others);
 
@@ -140,7 +135,7 @@ impl Trio {
         Trio {
             stepper,
             network,
-            _stop: stop,
+            stop,
         }
     }
 

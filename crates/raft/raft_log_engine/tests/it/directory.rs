@@ -51,7 +51,7 @@ fn written(homes: &Homes) -> Config {
     config
 }
 
-fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
+pub(crate) fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
     let file = fs::OpenOptions::new().write(true).open(file).unwrap();
     file.write_all_at(bytes, at as u64).unwrap();
 }

@@ -1,6 +1,5 @@
 //! The log in an encrypted directory: no file shows an entry, and recovery works as on plain files.
 
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -10,6 +9,7 @@ use encryption::{Encryption, Layout, MasterKeyConfig, Method};
 use raft_log_engine::{Config, DiskLog, Error, RaftLog, verify_log};
 use runtime::Clock;
 
+use crate::directory::overwrite;
 use crate::fixture::{Homes, entries, files, small, write};
 
 const ENTRY_BYTES: usize = 1000;
@@ -79,11 +79,6 @@ fn last_file(config: &Config) -> PathBuf {
     files(&config.dir, "raftlog").pop().unwrap()
 }
 
-fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
-    let file = fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(bytes, offset).unwrap();
-}
-
 #[test]
 fn plain_log_is_continued_encrypted_and_survives_a_purge() {
     let homes = Homes::new();
@@ -144,7 +139,7 @@ fn preallocated_zeros_end_the_log() {
     for last in 1..40 {
         append_up_to(&config, &keys, last);
         let file = last_file(&config);
-        overwrite(&file, file.metadata().unwrap().len(), &[0; 5000]);
+        overwrite(&file, file.metadata().unwrap().len() as usize, &[0; 5000]);
     }
     assert_has_entries(&config, &keys, 39);
 }
@@ -184,7 +179,7 @@ fn corruption_of_synced_data_or_of_the_encryption_header_is_reported() {
         append_up_to(&config, &keys, 1);
 
         let file = last_file(&config);
-        overwrite(&file, offset, b"????????");
+        overwrite(&file, offset as usize, b"????????");
         let before = fs::read(&file).unwrap();
 
         let Err(Error::Corruption(text)) = DiskLog::open(&config, &keys).map(drop) else {

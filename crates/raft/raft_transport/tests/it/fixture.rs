@@ -4,7 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use data_files::DataFiles;
-use grpcio::{Channel, ChannelBuilder, Environment, ServerBuilder, ServerCredentials};
+use futures::SinkExt as _;
+use futures::executor::block_on;
+use grpcio::{
+    CallOption, Channel, ChannelBuilder, ClientCStreamReceiver, ClientCStreamSender, Environment,
+    MetadataBuilder, RpcStatus, ServerBuilder, ServerCredentials,
+};
+use kvproto::raft_serverpb::{Done, RaftMessage};
 use kvproto::tikvpb::{TikvClient, create_tikv};
 use liveness::Liveness;
 use raft_transport::{RaftInbox, RaftService, ServiceIdentity, SnapshotInbox, liveness_service};
@@ -80,7 +86,8 @@ impl Fixture {
         let runtime = Runtime::system("transport-test", 1).unwrap();
         let env = Arc::new(Environment::new(1));
         let server = ServerBuilder::new(env.clone());
-        let (service, server) = with(RaftService::new(IDENTITY), &runtime, server);
+        let service = RaftService::new(IDENTITY, Gate::default());
+        let (service, server) = with(service, &runtime, server);
         let server = server.register_service(create_tikv(service));
         let mut server = server.build().unwrap();
         let insecure = ServerCredentials::insecure();
@@ -103,7 +110,7 @@ impl Fixture {
         let closed = self.server.shutdown();
 
         self.server.cancel_all_calls();
-        futures::executor::block_on(closed).unwrap();
+        block_on(closed).unwrap();
     }
 }
 
@@ -111,5 +118,34 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         self.close_grpc_port();
         self.runtime.shutdown();
+    }
+}
+
+/// Returns an empty Raft message of a region for a store.
+pub(crate) fn message_to(region_id: u64, store_id: u64) -> RaftMessage {
+    let mut message = RaftMessage::default();
+    message.set_region_id(region_id);
+    message.mut_to_peer().set_store_id(store_id);
+    message
+}
+
+pub(crate) fn with_header(name: &str, value: &str) -> CallOption {
+    let mut headers = MetadataBuilder::new();
+    headers.add_str(name, value).unwrap();
+    CallOption::default().headers(headers.build())
+}
+
+/// Closes a stream, and returns its final status.
+pub(crate) fn close<T>(
+    mut sender: ClientCStreamSender<T>,
+    end: ClientCStreamReceiver<Done>,
+) -> Result<(), RpcStatus> {
+    // If the receiver has ended the stream, its status reports the error.
+    let _ = block_on(sender.close());
+
+    match block_on(end) {
+        Ok(_) => Ok(()),
+        Err(grpcio::Error::RpcFailure(status)) => Err(status),
+        Err(error) => panic!("{error}"),
     }
 }

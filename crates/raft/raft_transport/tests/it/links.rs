@@ -24,7 +24,7 @@ use security::IncomingLink;
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 
-use crate::fixture::{CLUSTER, Fixture, IDENTITY, STORE};
+use crate::fixture::{CLUSTER, Fixture, IDENTITY, STORE, message_to};
 use crate::loopback::links_to;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -286,9 +286,7 @@ impl Pair {
 }
 
 fn message(number: u64, bytes: usize) -> RaftMessage {
-    let mut message = RaftMessage::default();
-    message.set_region_id(number);
-    message.mut_to_peer().set_store_id(STORE);
+    let mut message = message_to(number, STORE);
     message.set_start_key(vec![0; bytes]);
     message
 }

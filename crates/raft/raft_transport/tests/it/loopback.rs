@@ -21,7 +21,7 @@ use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Security;
 use test_tools::tier::time_limit;
 
-use crate::fixture::{CLUSTER, Fixture, STORE};
+use crate::fixture::{CLUSTER, Fixture, STORE, message_to};
 use crate::snapshot;
 
 /// A store that was removed from the cluster.
@@ -147,9 +147,7 @@ fn a_message_and_a_snapshot_arrive() {
     let fixture = Fixture::with_inboxes(recorder.clone(), dir.path());
     let (client, _trigger) = client(&fixture, recorder);
 
-    let mut message = RaftMessage::default();
-    message.set_region_id(5);
-    message.mut_to_peer().set_store_id(STORE);
+    let message = message_to(5, STORE);
     client.send(message.clone());
     assert_eq!(next(&mut events), Event::Message(message));
 
@@ -166,9 +164,7 @@ fn store_without_address_is_reported_unreachable() {
     let fixture = Fixture::new();
     let (client, _trigger) = client(&fixture, Arc::new(Recorder(recorder)));
     for store_id in [REMOVED, 4711] {
-        let mut message = RaftMessage::default();
-        message.mut_to_peer().set_store_id(store_id);
-        client.send(message);
+        client.send(message_to(0, store_id));
         assert_eq!(next(&mut events), Event::Lost(store_id));
         assert_eq!(next(&mut events), Event::Unreachable(store_id));
     }
@@ -261,8 +257,7 @@ fn messages_arrive_while_the_background_threads_are_busy() {
     let spawner = &fixture.runtime.spawner;
     let busy =
         spawner.spawn(async move { released.recv_timeout(time_limit(Duration::from_secs(10))) });
-    let mut message = RaftMessage::default();
-    message.mut_to_peer().set_store_id(STORE);
+    let message = message_to(0, STORE);
     client.send(message.clone());
     assert_eq!(next(&mut events), Event::Message(message));
     let _ = release.send(());

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 
 use futures::SinkExt as _;
 use futures::executor::block_on;
-use grpcio::{CallOption, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags};
+use grpcio::{CallOption, RpcStatus, RpcStatusCode, WriteFlags};
 use kvproto::raft_serverpb::RaftMessage;
 use kvproto::tikvpb::BatchRaftMessage;
 use raft_transport::{CLUSTER_HEADER, InboxFull, RaftInbox, queued_bytes};
 use runtime::ByteQueue;
 
-use crate::fixture::{CLUSTER, Fixture, STORE};
+use crate::fixture::{CLUSTER, Fixture, STORE, close, message_to, with_header};
 
 /// Records the region ids of the received messages.
 #[derive(Default)]
@@ -23,19 +23,8 @@ impl RaftInbox for Inbox {
     }
 }
 
-fn message(region_id: u64, store_id: u64) -> RaftMessage {
-    let mut message = RaftMessage::default();
-    message.set_region_id(region_id);
-    message.mut_to_peer().set_store_id(store_id);
-    message
-}
-
 fn of_cluster(cluster_id: u64) -> CallOption {
-    let mut headers = MetadataBuilder::new();
-    headers
-        .add_str(CLUSTER_HEADER, &cluster_id.to_string())
-        .unwrap();
-    CallOption::default().headers(headers.build())
+    with_header(CLUSTER_HEADER, &cluster_id.to_string())
 }
 
 /// Sends batches and returns the final status of the stream.
@@ -52,13 +41,7 @@ fn send_batches(
             break;
         }
     }
-    // If the receiver has ended the stream, its status reports the error.
-    let _ = block_on(sender.close());
-    match block_on(end) {
-        Ok(_) => Ok(()),
-        Err(grpcio::Error::RpcFailure(status)) => Err(status),
-        Err(error) => panic!("{error}"),
-    }
+    close(sender, end)
 }
 
 #[test]
@@ -66,14 +49,14 @@ fn messages_for_this_store_are_delivered_in_order() {
     let inbox = Arc::new(Inbox::default());
     let fixture = Fixture::with_raft_inbox(inbox.clone());
     let batches = vec![
-        vec![message(1, STORE), message(2, STORE)],
+        vec![message_to(1, STORE), message_to(2, STORE)],
         vec![],
-        vec![message(3, STORE)],
+        vec![message_to(3, STORE)],
     ];
     send_batches(&fixture, of_cluster(CLUSTER), batches).unwrap();
 
     let (mut sender, end) = fixture.client.raft().unwrap();
-    block_on(sender.send((message(4, STORE), WriteFlags::default()))).unwrap();
+    block_on(sender.send((message_to(4, STORE), WriteFlags::default()))).unwrap();
     block_on(sender.close()).unwrap();
     block_on(end).unwrap();
     assert_eq!(*inbox.0.lock().unwrap(), [1, 2, 3, 4]);
@@ -84,9 +67,9 @@ fn a_message_for_another_store_ends_the_stream() {
     let inbox = Arc::new(Inbox::default());
     let fixture = Fixture::with_raft_inbox(inbox.clone());
     let batches = vec![vec![
-        message(1, STORE),
-        message(2, STORE + 1),
-        message(3, STORE),
+        message_to(1, STORE),
+        message_to(2, STORE + 1),
+        message_to(3, STORE),
     ]];
     let status = send_batches(&fixture, CallOption::default(), batches).unwrap_err();
     assert_eq!(status.code(), RpcStatusCode::INVALID_ARGUMENT);
@@ -101,7 +84,7 @@ fn a_message_for_another_store_ends_the_stream() {
 fn stream_from_another_cluster_is_rejected() {
     let inbox = Arc::new(Inbox::default());
     let fixture = Fixture::with_raft_inbox(inbox.clone());
-    let batches = vec![vec![message(1, STORE)]];
+    let batches = vec![vec![message_to(1, STORE)]];
     let status = send_batches(&fixture, of_cluster(CLUSTER + 1), batches).unwrap_err();
     assert_eq!(status.code(), RpcStatusCode::INVALID_ARGUMENT);
     assert!(status.message().contains("cluster"), "{status:?}");
@@ -110,7 +93,7 @@ fn stream_from_another_cluster_is_rejected() {
 
 #[test]
 fn full_inbox_drops_messages_and_keeps_the_stream() {
-    let first = message(1, STORE);
+    let first = message_to(1, STORE);
     let queue = ByteQueue::new(queued_bytes(&first));
     let fixture = Fixture::with_raft_inbox(Arc::new(queue.clone()));
     let take = || {
@@ -121,10 +104,11 @@ fn full_inbox_drops_messages_and_keeps_the_stream() {
     let (mut sender, end) = fixture.client.raft().unwrap();
     let mut send = |message| block_on(sender.send((message, WriteFlags::default()))).unwrap();
     send(first.clone());
-    send(message(2, STORE));
+    send(message_to(2, STORE));
     block_on(sender.close()).unwrap();
     block_on(end).unwrap();
     assert_eq!(take(), [first]);
-    send_batches(&fixture, of_cluster(CLUSTER), vec![vec![message(3, STORE)]]).unwrap();
-    assert_eq!(take(), [message(3, STORE)]);
+    let batches = vec![vec![message_to(3, STORE)]];
+    send_batches(&fixture, of_cluster(CLUSTER), batches).unwrap();
+    assert_eq!(take(), [message_to(3, STORE)]);
 }

@@ -1,17 +1,17 @@
 //! Resuming snapshots whose stream broke.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use grpcio::RpcStatusCode;
-use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotCFFile};
-use protobuf::Message as _;
+use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::SnapshotPart;
 use tempfile::TempDir;
 
+use crate::broken_connection::bytes_below;
 use crate::fixture::{Fixture, STORE};
-use crate::snapshot::{Inbox, assert_empty, begin, begin_part, finish, message, send};
+use crate::snapshot::{
+    Inbox, assert_empty, begin, begin_part, finish, huge_message, message, send,
+};
 
 const CONTENTS: [&[u8]; 3] = [b"default", b"", b"write"];
 
@@ -47,7 +47,7 @@ impl Receiver {
         };
         send(&mut sender, bytes).unwrap();
         let expected = from.unwrap_or(0) + bytes.len() as u64;
-        while written(self.dir.path()) != expected {
+        while bytes_below(self.dir.path()) != expected {
             std::thread::yield_now();
         }
         assert_eq!(self.query_offset(message), Err(RpcStatusCode::UNAVAILABLE));
@@ -62,18 +62,6 @@ impl Receiver {
         let sending = begin_part(&self.fixture, message.clone(), part);
         finish(sending, &[bytes]).map_err(|status| status.code())
     }
-}
-
-/// Returns the total size of all files under a directory.
-fn written(dir: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else {
-        return 0;
-    };
-    let lengths = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => written(&entry.path()),
-        found => found.map_or(0, |file| file.len()),
-    });
-    lengths.sum()
 }
 
 /// Returns the same snapshot message in another term.
@@ -134,18 +122,8 @@ fn newer_snapshot_supersedes_partial_snapshot() {
 #[test]
 fn partial_snapshot_is_evicted_when_its_slot_is_needed() {
     let receiver = Receiver::new();
-    let huge = |region_id| {
-        let mut file = SnapshotCFFile::default();
-        file.set_size(1 << 40);
-        let mut data = RaftSnapshotData::default();
-        data.mut_meta().mut_cf_files().push(file);
-        let mut message = message(STORE, &[]);
-        message.set_region_id(region_id);
-        message.mut_message().mut_snapshot().data = data.write_to_bytes().unwrap().into();
-        message
-    };
-    receiver.send_and_break(&huge(1), None, b"some");
-    receiver.send_and_break(&huge(2), None, b"other");
-    assert_eq!(receiver.query_offset(&huge(1)), Ok(0));
-    assert_eq!(receiver.query_offset(&huge(2)), Ok(5));
+    receiver.send_and_break(&huge_message(1), None, b"some");
+    receiver.send_and_break(&huge_message(2), None, b"other");
+    assert_eq!(receiver.query_offset(&huge_message(1)), Ok(0));
+    assert_eq!(receiver.query_offset(&huge_message(2)), Ok(5));
 }

@@ -12,9 +12,8 @@ use futures::executor::block_on;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{ChannelBuilder, Environment, ServerBuilder, ServerCredentials};
-use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotCFFile};
+use kvproto::raft_serverpb::RaftMessage;
 use kvproto::tikvpb::create_tikv;
-use protobuf::Message as _;
 use raft_transport::{
     Addresses, Carrier, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox,
     RaftReports, RaftService, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox,
@@ -24,6 +23,8 @@ use runtime::{Runtime, ShutdownTrigger, shutdown_pair};
 use security::Security;
 use tempfile::TempDir;
 use test_tools::tier::time_limit;
+
+use crate::fixture::message_to;
 
 /// How long a test waits for an expected event.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -165,7 +166,7 @@ impl Cluster {
             gate: gate.clone(),
         });
 
-        let service = RaftService::new(identity)
+        let service = RaftService::new(identity, security::Gate::default())
             .with_raft_inbox(recorder.clone())
             .with_snapshot_inbox(
                 recorder.clone(),
@@ -236,9 +237,7 @@ pub(crate) fn serve(service: grpcio::Service) -> (grpcio::Server, SocketAddr) {
 }
 
 fn message(region_id: u64, store_id: u64, index: u64) -> RaftMessage {
-    let mut message = RaftMessage::default();
-    message.set_region_id(region_id);
-    message.mut_to_peer().set_store_id(store_id);
+    let mut message = message_to(region_id, store_id);
     message.mut_message().set_index(index);
     message
 }
@@ -380,13 +379,8 @@ fn store_of_another_cluster_rejects_messages() {
 
 /// Builds the message of a snapshot with one file.
 pub(crate) fn snapshot(store_id: u64, content: &[u8]) -> RaftMessage {
-    let mut file = SnapshotCFFile::default();
-    file.set_size(content.len() as u64);
-    file.set_checksum(crc32fast::hash(content));
-    let mut data = RaftSnapshotData::default();
-    data.mut_meta().mut_cf_files().push(file);
-    let mut message = message(1, store_id, 0);
-    message.mut_message().mut_snapshot().data = data.write_to_bytes().unwrap().into();
+    let mut message = crate::snapshot::message(store_id, &[content]);
+    message.set_region_id(1);
     message
 }
 

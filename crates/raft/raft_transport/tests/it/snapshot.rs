@@ -7,14 +7,13 @@ use std::sync::{Arc, Mutex};
 use futures::SinkExt as _;
 use futures::executor::block_on;
 use grpcio::{
-    CallOption, ClientCStreamReceiver, ClientCStreamSender, MetadataBuilder, RpcStatus,
-    RpcStatusCode, WriteFlags,
+    CallOption, ClientCStreamReceiver, ClientCStreamSender, RpcStatus, RpcStatusCode, WriteFlags,
 };
 use kvproto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotCFFile, SnapshotChunk};
 use protobuf::Message as _;
 use raft_transport::{InboxFull, SnapshotFiles, SnapshotInbox, SnapshotPart};
 
-use crate::fixture::{Fixture, STORE};
+use crate::fixture::{Fixture, STORE, close, message_to, with_header};
 
 /// Records the contents of the received snapshots.
 #[derive(Default)]
@@ -44,8 +43,24 @@ pub(crate) fn message(store_id: u64, contents: &[&[u8]]) -> RaftMessage {
         file.set_checksum(crc32fast::hash(content));
         data.mut_meta().mut_cf_files().push(file);
     }
-    let mut message = RaftMessage::default();
-    message.mut_to_peer().set_store_id(store_id);
+    describing(store_id, &data)
+}
+
+/// Returns a message that announces a file of 1 TiB.
+pub(crate) fn huge_message(region_id: u64) -> RaftMessage {
+    let mut data = RaftSnapshotData::default();
+    data.mut_meta()
+        .mut_cf_files()
+        .push_default()
+        .set_size(1 << 40);
+
+    let mut message = describing(STORE, &data);
+    message.set_region_id(region_id);
+    message
+}
+
+fn describing(store_id: u64, data: &RaftSnapshotData) -> RaftMessage {
+    let mut message = message_to(0, store_id);
     message.mut_message().mut_snapshot().data = data.write_to_bytes().unwrap().into();
     message
 }
@@ -62,14 +77,8 @@ pub(crate) fn begin(fixture: &Fixture, message: RaftMessage) -> Sending {
 
 /// Sends the first chunk on a stream with a `snapshot_part` header.
 pub(crate) fn begin_part(fixture: &Fixture, message: RaftMessage, part: SnapshotPart) -> Sending {
-    let mut headers = MetadataBuilder::new();
-    let value = part.to_header();
-    headers.add_str(SnapshotPart::HEADER, &value).unwrap();
-    begin_with(
-        fixture,
-        message,
-        CallOption::default().headers(headers.build()),
-    )
+    let option = with_header(SnapshotPart::HEADER, &part.to_header());
+    begin_with(fixture, message, option)
 }
 
 fn begin_with(fixture: &Fixture, message: RaftMessage, option: CallOption) -> Sending {
@@ -97,13 +106,7 @@ pub(crate) fn finish((mut sender, end): Sending, chunks: &[&[u8]]) -> Result<(),
             break;
         }
     }
-    // If the receiver has ended the stream, its status reports the error.
-    let _ = block_on(sender.close());
-    match block_on(end) {
-        Ok(_) => Ok(()),
-        Err(grpcio::Error::RpcFailure(status)) => Err(status),
-        Err(error) => panic!("{error}"),
-    }
+    close(sender, end)
 }
 
 pub(crate) fn assert_empty(snap_dir: &Path) {
@@ -178,16 +181,10 @@ fn snapshot_is_rejected_if_inbox_is_full() {
 /// The announced size counts against the limit before the data arrives.
 #[test]
 fn total_size_of_incoming_snapshots_is_limited() {
-    const HUGE: u64 = 1 << 40;
     let dir = tempfile::tempdir().unwrap();
     let inbox = Arc::new(Inbox::default());
     let fixture = Fixture::with_snapshot_inbox(inbox, dir.path());
-    let mut data = RaftSnapshotData::default();
-    let mut file = SnapshotCFFile::default();
-    file.set_size(HUGE);
-    data.mut_meta().mut_cf_files().push(file);
-    let mut huge = message(STORE, &[]);
-    huge.mut_message().mut_snapshot().data = data.write_to_bytes().unwrap().into();
+    let huge = huge_message(0);
 
     let mut first = begin(&fixture, huge.clone());
     send(&mut first.0, b"some").unwrap();

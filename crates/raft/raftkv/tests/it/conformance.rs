@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use engine_mem::MemEngine;
 use kv::{Engine as _, Error, LocalRegion, SnapshotContext, conformance};
-use kvproto::metapb::Peer;
 use raftkv::RaftEngine;
 use runtime::Stepper;
 
-use crate::stores::{Disks, Network, start};
+use crate::stores::{Disks, Network, start, with_peers};
 
 fn single_store(stepper: &Stepper, disks: Disks) -> RaftEngine<MemEngine> {
     start(stepper, &Arc::new(Network::default()), 1, disks)
@@ -39,17 +38,11 @@ const OTHERS: [(u64, u64); 2] = [(4, 2), (5, 3)];
 /// Starts three stores and makes the first the leader. They can communicate while `network` is
 /// alive.
 fn three(stepper: &Stepper, region: &LocalRegion, network: &Arc<Network>) -> RaftEngine<MemEngine> {
-    let mut replicated = region.region.clone();
-    for (id, store_id) in OTHERS {
-        let mut peer = Peer::default();
-        peer.set_id(id);
-        peer.set_store_id(store_id);
-        replicated.mut_peers().push(peer);
-    }
+    let replicated = with_peers(region.region.clone(), &OTHERS);
     for store_id in 1..=3 {
         start(stepper, network, store_id, Disks::with(&replicated));
     }
-    let first = network.stores.lock()[&1].engine.clone();
+    let first = network.engine(1);
     lead(stepper, network, region, 3);
     first
 }
@@ -76,7 +69,7 @@ fn lead(stepper: &Stepper, network: &Network, region: &LocalRegion, peer_id: u64
 
 /// Returns the leader as known to the first store.
 fn leader(stepper: &Stepper, network: &Network, region: &LocalRegion) -> Option<u64> {
-    let first = network.stores.lock()[&1].engine.clone();
+    let first = network.engine(1);
     let view = SnapshotContext::new(region.context());
     match stepper.block_on(first.async_snapshot(view)) {
         Ok(_) => Some(region.peer.get_id()),

@@ -13,7 +13,7 @@ use crate::splits::{context, lead, three};
 fn leaders_are_transferred_well_within_an_election_timeout() {
     let (stepper, network) = three();
     let region = lead(&stepper, &network, 1, "a");
-    let stores = [1, 2, 3].map(|id| network.stores.lock()[&id].engine.clone());
+    let stores = [1, 2, 3].map(|id| network.engine(id));
     let keys = ["d", "k", "q"].map(|key| Key::from_encoded(key.into()));
     let split = stores[0].split_region(context(&region, 1), keys.to_vec());
     stepper.block_on(split).unwrap();

@@ -16,7 +16,7 @@ use raftstore::Config;
 use runtime::Stepper;
 use txn_types::{Key, Value};
 
-use crate::stores::{Disks, Network, start_with};
+use crate::stores::{Disks, Network, start_with, with_peers};
 
 struct Fixture {
     stepper: Stepper,
@@ -51,7 +51,10 @@ impl Fixture {
 
     fn put(&self, name: &str) -> Result<()> {
         let put = Modify::Put(Cf::Default, key(name), name.as_bytes().to_vec());
-        let data = WriteData::new(vec![put]);
+        self.write(WriteData::new(vec![put]))
+    }
+
+    fn write(&self, data: WriteData) -> Result<()> {
         let written = kv::write(&self.engine, self.region.context(), data);
         self.stepper.block_on(written)
     }
@@ -89,15 +92,11 @@ impl Fixture {
         assert_eq!(self.get("first"), None);
         let without_first = self.based_on_snapshot();
         fill(&self.disks, false);
-        let write = |data| {
-            let written = kv::write(&self.engine, self.region.context(), data);
-            self.stepper.block_on(written)
-        };
         for _ in 0..30 {
-            write(without_first.clone()).unwrap_err();
+            self.write(without_first.clone()).unwrap_err();
             self.stepper.advance(Duration::from_millis(100));
         }
-        write(self.based_on_snapshot()).unwrap();
+        self.write(self.based_on_snapshot()).unwrap();
         self.put("after").unwrap();
         assert_eq!(self.get("after").unwrap(), b"after");
         // The write was committed, or at least appended to the log.
@@ -191,11 +190,7 @@ fn full_data_and_log_disks_stall_writes_until_space_is_freed() {
 
 #[test]
 fn snapshot_that_fails_while_disk_is_full_is_resent() {
-    let mut region = LocalRegion::all_keys(2, 1, 11).region;
-    for store_id in [2, 3] {
-        let peer = LocalRegion::all_keys(2, store_id, 10 + store_id).peer;
-        region.mut_peers().push(peer);
-    }
+    let region = with_peers(LocalRegion::all_keys(2, 1, 11).region, &[(12, 2), (13, 3)]);
     let (stepper, network) = (Stepper::new(0), Arc::new(Network::default()));
     let start = |store_id| {
         let config = Config {

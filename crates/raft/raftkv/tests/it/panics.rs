@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::LocalRegion;
-use kvproto::metapb::Peer;
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use raftkv::{RaftEngine, Transport};
 use raftstore::{Config, SnapshotFiles};
 use runtime::Stepper;
 
-use crate::stores::{Disks, parameters};
+use crate::stores::{Disks, parameters, with_peers};
 
 struct Panicking;
 
@@ -25,11 +24,7 @@ impl Transport for Panicking {
 
 #[test]
 fn panic_on_the_raft_thread_is_fatal() {
-    let mut region = LocalRegion::all_keys(2, 1, 3).region;
-    let mut other = Peer::default();
-    other.set_id(4);
-    other.set_store_id(9);
-    region.mut_peers().push(other);
+    let region = with_peers(LocalRegion::all_keys(2, 1, 3).region, &[(4, 9)]);
     let stepper = Stepper::new(0);
     let disks = Disks::with(&region);
     let mut start = parameters(

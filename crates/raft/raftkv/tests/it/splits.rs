@@ -6,12 +6,12 @@ use std::time::Duration;
 use engine_mem::MemEngine;
 use futures::future::join_all;
 use kv::{Engine as _, Error, LocalRegion, Snapshot as _, SnapshotContext};
-use kvproto::metapb::{Peer, Region};
+use kvproto::metapb::Region;
 use raftkv::RaftEngine;
 use runtime::Stepper;
 use txn_types::Key;
 
-use crate::stores::{Disks, Network, start};
+use crate::stores::{Disks, Network, start, with_peers};
 
 pub(crate) const STORES: u64 = 3;
 
@@ -48,13 +48,7 @@ pub(crate) fn three() -> (Stepper, Arc<Network>) {
 pub(crate) fn three_on(network: Network) -> (Stepper, Arc<Network>) {
     let stepper = Stepper::new(1);
     let network = Arc::new(network);
-    let mut region = LocalRegion::all_keys(2, 1, 3).region;
-    for store_id in 2..=STORES {
-        let mut peer = Peer::default();
-        peer.set_id(10 + store_id);
-        peer.set_store_id(store_id);
-        region.mut_peers().push(peer);
-    }
+    let region = with_peers(LocalRegion::all_keys(2, 1, 3).region, &[(12, 2), (13, 3)]);
     for store_id in 1..=STORES {
         start(&stepper, &network, store_id, Disks::with(&region));
     }
@@ -86,7 +80,7 @@ pub(crate) fn lead(stepper: &Stepper, network: &Network, store_id: u64, key: &st
 fn partitioned_store_leads_all_parts_after_missed_splits() {
     let (stepper, network) = three();
     lead(&stepper, &network, 1, "a");
-    let first = network.stores.lock()[&1].engine.clone();
+    let first = network.engine(1);
     let partitioned = network.stores.lock().remove(&2).unwrap();
     for key in ["d", "q"] {
         let region = led(&stepper, &first, key).unwrap();
@@ -117,7 +111,7 @@ fn partitioned_store_leads_all_parts_after_missed_splits() {
 #[test]
 fn flashback_is_prepared_again_after_another_part_has_finished_it() {
     let (stepper, network) = three();
-    let engine = network.stores.lock()[&1].engine.clone();
+    let engine = network.engine(1);
     let context_at = |key| context(&lead(&stepper, &network, 1, key), 1);
 
     let split = engine.split_region(context_at("a"), vec![Key::from_raw(b"m")]);

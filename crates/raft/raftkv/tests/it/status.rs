@@ -12,7 +12,7 @@ fn leader_and_followers_report_consistent_status() {
     let (stepper, network) = three();
     let region = lead(&stepper, &network, 1, "a");
     stepper.advance(Duration::from_secs(5));
-    let stores = [1, 2, 3].map(|id| network.stores.lock()[&id].engine.clone());
+    let stores = [1, 2, 3].map(|id| network.engine(id));
     let status = |position: usize| {
         let status = stores[position].region_status(region.get_id());
         stepper.block_on(status).unwrap()
@@ -66,7 +66,7 @@ fn leader_and_followers_report_consistent_status() {
 fn store_with_full_disk_rejects_leader_transfer() {
     let (stepper, network) = three();
     let region = lead(&stepper, &network, 1, "a");
-    let stores = [1, 2].map(|id| network.stores.lock()[&id].engine.clone());
+    let stores = [1, 2].map(|id| network.engine(id));
     let next = context(&region, 2).take_peer().get_id();
     let leads = |full: bool| {
         let status = match full {

@@ -79,6 +79,22 @@ pub(crate) struct Network {
     pub(crate) stores_with_liveness: Vec<u64>,
 }
 
+impl Network {
+    pub(crate) fn engine(&self, store_id: u64) -> RaftEngine<MemEngine> {
+        self.stores.lock()[&store_id].engine.clone()
+    }
+}
+
+/// Returns `region` with further peers, each given by its id and its store's.
+pub(crate) fn with_peers(mut region: Region, peers: &[(u64, u64)]) -> Region {
+    for (peer_id, store_id) in peers {
+        let peer = region.mut_peers().push_default();
+        peer.set_id(*peer_id);
+        peer.set_store_id(*store_id);
+    }
+    region
+}
+
 #[derive(Clone)]
 struct TestTransport {
     has_liveness: bool,

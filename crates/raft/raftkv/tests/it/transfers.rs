@@ -30,11 +30,11 @@ fn rejected_transfer_does_not_reopen_the_lock_table_for_a_pending_one() {
     let (stepper, network) = three();
     let region = lead(&stepper, &network, 1, "a");
     let snapshot = |store_id| {
-        let engine = network.stores.lock()[&store_id].engine.clone();
+        let engine = network.engine(store_id);
         let snapshot = engine.async_snapshot(SnapshotContext::new(context(&region, store_id)));
         stepper.block_on(snapshot)
     };
-    let engine = network.stores.lock()[&1].engine.clone();
+    let engine = network.engine(1);
     let old = snapshot(1).unwrap();
     let key = |number: u32| Key::from_raw(&number.to_be_bytes());
     let lock = |number| {
@@ -64,7 +64,7 @@ fn lock_survives_the_new_term_of_a_leader_whose_quorum_lacks_liveness() {
         stores_with_liveness: vec![1, 2],
         ..Network::default()
     });
-    let engine = network.stores.lock()[&1].engine.clone();
+    let engine = network.engine(1);
     let snapshot_of = |region| {
         let snapshot = engine.async_snapshot(SnapshotContext::new(context(region, 1)));
         stepper.block_on(snapshot).unwrap()

@@ -9,7 +9,7 @@ use raftstore::Config;
 use runtime::Stepper;
 use txn_types::Key;
 
-use crate::stores::{Disks, Network, start_with};
+use crate::stores::{Disks, Network, start_with, with_peers};
 
 fn with_level0_files(files: u64) -> WritePressure {
     let backlog = |level0_files| Backlog {
@@ -30,9 +30,7 @@ fn with_level0_files(files: u64) -> WritePressure {
 /// An ingest into a full level 0 would stop all writers of the engine.
 #[test]
 fn snapshot_is_ingested_only_when_level_0_has_room() {
-    let mut region = LocalRegion::all_keys(2, 1, 11).region;
-    let others = [2, 3].map(|store_id| LocalRegion::all_keys(2, store_id, 10 + store_id).peer);
-    region.mut_peers().extend(others);
+    let region = with_peers(LocalRegion::all_keys(2, 1, 11).region, &[(12, 2), (13, 3)]);
     let (stepper, network) = (Stepper::new(0), Arc::new(Network::default()));
     let config = Config {
         log_max_entries: 10,

@@ -1,11 +1,10 @@
 //! Async apply, with the test deciding when each task runs.
 
 use kvproto_messages::eraftpb::ConfChangeType;
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raftstore::{Config, Done};
 
-use crate::cluster::requests::{conf_change, remove_peer, split};
-use crate::cluster::{Cluster, Outcome, peer};
+use crate::cluster::requests::{change_peer, remove_peer, split};
+use crate::cluster::{Cluster, Outcome};
 
 fn led_by_store_1() -> Cluster {
     let config = Config {
@@ -13,9 +12,7 @@ fn led_by_store_1() -> Cluster {
         ..Config::default()
     };
     let mut cluster = Cluster::with_async_apply(3, 3, config, 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    cluster.elect(1);
     cluster
 }
 
@@ -26,11 +23,9 @@ fn deliver(cluster: &mut Cluster) {
     }
 }
 
+/// Ticks all stores and delivers their packets, without running any apply task.
 fn tick(cluster: &mut Cluster, ticks: u64) {
-    for _ in 0..ticks {
-        cluster.tick(&[1, 2, 3], 1);
-        deliver(cluster);
-    }
+    cluster.live_dropping(ticks, |_| false);
 }
 
 fn applies(cluster: &mut Cluster, store_id: u64) {
@@ -127,10 +122,7 @@ fn peer_is_not_destroyed_during_async_apply() {
         (ConfChangeType::RemoveNode, 13),
         (ConfChangeType::AddLearnerNode, 33),
     ] {
-        let mut change = ChangePeerRequest::default();
-        change.set_change_type(kind);
-        change.set_peer(peer(id, 3));
-        let changed = cluster.administer(1, 1, conf_change(vec![change]));
+        let changed = cluster.administer(1, 1, change_peer(kind, id, 3));
         deliver(&mut cluster);
         assert!(matches!(*changed.lock(), Outcome::Done(_)));
     }
@@ -144,8 +136,7 @@ fn peer_is_not_destroyed_during_async_apply() {
     let found = cluster.get(1, 1, "a");
     deliver(&mut cluster);
     assert_eq!(found.lock().take(), Some(Ok(Some(b"1".to_vec()))));
-    let applied = |cluster: &mut Cluster, id| cluster.store(id).peer(1).unwrap().applied();
-    assert_eq!(applied(&mut cluster, 3), applied(&mut cluster, 1));
+    assert_eq!(cluster.peer(3, 1).applied(), cluster.peer(1, 1).applied());
 }
 
 /// raft-rs reads all unapplied entries into memory at each campaign.
@@ -157,9 +148,7 @@ fn peer_with_a_full_apply_queue_does_not_campaign() {
         ..Config::default()
     };
     let mut cluster = Cluster::with_async_apply(3, 3, config, 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    cluster.elect(1);
     // Store 2 never runs the task of the first write, and the second one fills its queue.
     for key in ["a", "b"] {
         cluster.put(1, 1, key, "1");
@@ -171,7 +160,7 @@ fn peer_with_a_full_apply_queue_does_not_campaign() {
     }
     let campaigns = |cluster: &mut Cluster| {
         cluster.tick(&[2], 40);
-        cluster.store(2).peer(1).unwrap().leader().is_none()
+        cluster.peer(2, 1).leader().is_none()
     };
     assert!(!campaigns(&mut cluster));
     apply_all(&mut cluster, 2);
@@ -223,11 +212,8 @@ fn followers_of_a_store_share_one_budget_for_unapplied_entries() {
 
     cluster.live(10);
     for region_id in region_ids {
-        let expected = cluster.store(1).peer(region_id).unwrap().applied();
-        assert_eq!(
-            cluster.store(3).peer(region_id).unwrap().applied(),
-            expected
-        );
+        let expected = cluster.peer(1, region_id).applied();
+        assert_eq!(cluster.peer(3, region_id).applied(), expected);
     }
 }
 
@@ -246,9 +232,7 @@ fn transferee_campaigns_as_soon_as_it_has_applied_a_conf_change() {
     apply_all(&mut cluster, 1);
     deliver(&mut cluster);
 
-    let leader = cluster.store(1).wake(1).unwrap();
-    leader.transfer_leader(12).unwrap();
-    cluster.run(1);
+    cluster.transfer_leader(1, 12);
     deliver(&mut cluster);
     assert_eq!(cluster.leader(1), Some(1));
 

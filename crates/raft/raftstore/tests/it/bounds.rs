@@ -143,9 +143,7 @@ fn idle_region_compacts_a_log_of_few_large_entries() {
     }
     for _ in 0..6 {
         cluster.live(10);
-        let now = cluster.now();
-        cluster.store(1).propose_compactions(now);
-        cluster.run(1);
+        cluster.propose_compactions(1);
         cluster.live(3);
         cluster.store(2).remove_compacted().unwrap();
     }
@@ -225,7 +223,7 @@ fn follower_with_a_full_disk_gets_no_entries_until_it_has_space() {
 fn late_rejection_does_not_make_the_leader_resend_acknowledged_entries() {
     let mut cluster = cluster(Config::default());
     write_everywhere(&mut cluster, "1");
-    let (_, matched) = cluster.store(1).peer(1).unwrap().log_span();
+    let (_, matched) = cluster.peer(1, 1).log_span();
     cluster.put(1, 1, "h", "2");
     let append = cluster.wire.iter().find(|it| it.link() == (1, 3));
     let mut rejection = append.unwrap().message().clone();

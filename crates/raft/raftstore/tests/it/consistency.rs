@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, KvEngine, WriteBatch, WriteOptions};
-use kvproto_messages::eraftpb::ConfChangeType;
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use parking_lot::Mutex;
 use raftstore::{Config, ConsistencyReport, Rejection};
 use test_case::test_case;
 
-use crate::cluster::requests::conf_change;
-use crate::cluster::{Cluster, peer};
+use crate::cluster::Cluster;
+use crate::cluster::requests::add_learner;
 use crate::healing::{damaged_regions, replace_replica};
 
 fn cluster() -> Cluster {
@@ -109,10 +107,7 @@ fn check_does_not_wait_for_a_replica_that_is_added_meanwhile() {
     let result = start_check(&mut cluster);
     cluster.settle();
 
-    let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::AddLearnerNode);
-    change.set_peer(peer(14, 4));
-    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.administer(1, 1, add_learner(14, 4));
     cluster.settle();
 
     cluster.blocked_links.clear();

@@ -7,17 +7,9 @@ use raftstore::Config;
 use crate::cluster::requests::split;
 use crate::cluster::{Cluster, Outcome};
 
-fn led_by_store_1() -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
-    cluster
-}
-
 #[test]
 fn write_survives_a_leader_crash_before_its_own_append() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::led_by_store_1();
     *cluster.crash_at_early_send.lock() = Some((1, 0));
     let outcome = cluster.put(1, 1, "k", "1");
     assert!(!cluster.is_running(1), "nothing was sent early");
@@ -37,9 +29,9 @@ fn write_survives_a_leader_crash_before_its_own_append() {
 /// Otherwise another store could serve a range that readers on this store still consider theirs.
 #[test]
 fn split_commit_is_not_sent_before_the_leader_applies_it() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::led_by_store_1();
     cluster.administer(1, 1, split("m", 2, vec![21, 22, 23]));
-    let (_, at) = cluster.store(1).peer(1).unwrap().log_span();
+    let (_, at) = cluster.peer(1, 1).log_span();
     let from_2 = response_to_first(&mut cluster);
     // Store 3 lacks the entry and rejects the append.
     cluster.store(1).wake(1).unwrap().unreachable(13);

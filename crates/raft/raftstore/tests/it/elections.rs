@@ -1,23 +1,17 @@
 //! Elections of which a store sees only some messages.
 
 use kvproto_messages::eraftpb::{Entry, MessageType};
-use kvproto_messages::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
 use crate::cluster::requests::{Found, put};
-use crate::cluster::{Cluster, Outcome};
+use crate::cluster::{Cluster, Outcome, raft_message};
 
 /// Writes are blocked until the transfer is aborted.
 #[test]
 fn leader_transfer_without_a_response_is_aborted() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    let mut cluster = Cluster::led_by_store_1();
     cluster.blocked_links.insert((1, 2));
-    let leader = cluster.store(1).wake(1).unwrap();
-    leader.transfer_leader(12).unwrap();
-    cluster.run(1);
+    cluster.transfer_leader(1, 12);
     cluster.settle();
     let rejected = cluster.put(1, 1, "a", "1");
     assert!(matches!(*rejected.lock(), Outcome::Rejected(_)));
@@ -30,14 +24,8 @@ fn leader_transfer_without_a_response_is_aborted() {
 /// Otherwise writes based on the last reported term would be rejected forever.
 #[test]
 fn leader_that_wins_a_new_term_within_a_round_reports_it() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
-    let leader = cluster.store(1).peer(1).unwrap();
-    let (region, me, term) = (leader.region().clone(), leader.me().clone(), leader.term());
-    let peers = region.get_peers().iter();
-    let other = peers.clone().find(|peer| peer.get_store_id() == 2).unwrap();
+    let mut cluster = Cluster::led_by_store_1();
+    let term = cluster.peer(1, 1).term();
     cluster.transcript.lock().clear();
     let now = cluster.now();
     for (kind, term) in [
@@ -45,14 +33,7 @@ fn leader_that_wins_a_new_term_within_a_round_reports_it() {
         (MessageType::MsgTimeoutNow, term + 1),
         (MessageType::MsgRequestVoteResponse, term + 2),
     ] {
-        let mut message = RaftMessage::default();
-        message.set_region_id(1);
-        message.set_region_epoch(region.get_region_epoch().clone());
-        message.set_from_peer(other.clone());
-        message.set_to_peer(me.clone());
-        let inner = message.mut_message();
-        inner.set_msg_type(kind);
-        (inner.from, inner.to, inner.term) = (other.get_id(), me.get_id(), term);
+        let message = raft_message(kind, 12, 11, term);
         cluster.store(1).receive(message, now).unwrap();
     }
     let waiting: Found = cluster.get(1, 1, "k");
@@ -60,7 +41,7 @@ fn leader_that_wins_a_new_term_within_a_round_reports_it() {
     *cluster.crash_at_early_send.lock() = Some((1, 0));
     cluster.run(1);
     assert_eq!(cluster.crash_at_early_send.lock().take(), Some((1, 0)));
-    let leader = cluster.store(1).peer(1).unwrap();
+    let leader = cluster.peer(1, 1);
     assert!(leader.is_leader());
     assert_eq!(leader.term(), term + 2);
     let transcript = cluster.transcript.lock().join("\n");
@@ -73,33 +54,20 @@ fn leader_that_wins_a_new_term_within_a_round_reports_it() {
 /// Otherwise raft-rs would forward the write, and the new leader's entry would be mistaken for it.
 #[test]
 fn write_is_rejected_if_the_leader_changes_within_its_round() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
-    let leader = cluster.store(1).peer(1).unwrap();
-    let (region, me, term) = (leader.region().clone(), leader.me().clone(), leader.term());
+    let mut cluster = Cluster::led_by_store_1();
+    let leader = cluster.peer(1, 1);
+    let term = leader.term();
     let (last, last_term) = (leader.log_span().1, leader.applied().1);
-    let mut peers = region.get_peers().iter();
-    let other = peers.find(|peer| peer.get_store_id() == 2).unwrap();
-    let context = cluster.request_context(1, 1);
-    let outcome = cluster.write(1, 1, context, vec![put("k", "1")]);
-    let now = cluster.now();
-    let mut message = RaftMessage::default();
-    message.set_region_id(1);
-    message.set_region_epoch(region.get_region_epoch().clone());
-    message.set_from_peer(other.clone());
-    message.set_to_peer(me.clone());
+    let outcome = cluster.submit(1, 1, put("k", "1"));
+
+    let mut message = raft_message(MessageType::MsgAppend, 12, 11, term + 1);
     let inner = message.mut_message();
-    inner.set_msg_type(MessageType::MsgAppend);
-    (inner.from, inner.to, inner.term) = (other.get_id(), me.get_id(), term + 1);
     (inner.index, inner.log_term, inner.commit) = (last, last_term, last + 1);
     let mut entry = Entry::default();
     (entry.index, entry.term) = (last + 1, term + 1);
     inner.entries.push(entry);
-    cluster.store(1).receive(message, now).unwrap();
-    cluster.run(1);
-    assert_eq!(cluster.store(1).peer(1).unwrap().applied().0, last + 1);
+    cluster.receive(1, message);
+    assert_eq!(cluster.peer(1, 1).applied().0, last + 1);
     assert!(matches!(*outcome.lock(), Outcome::Rejected(_)));
 }
 
@@ -108,12 +76,11 @@ fn write_is_rejected_if_the_leader_changes_within_its_round() {
 fn two_simultaneous_pre_candidates_do_not_split_the_vote() {
     let mut cluster = Cluster::new(3, 3, Config::default(), 1);
     cluster.crash(1, None);
-    let term = cluster.store(2).peer(1).unwrap().term();
+    let term = cluster.peer(2, 1).term();
     for store_id in [2, 3] {
-        cluster.store(store_id).wake(1).unwrap().campaign();
-        cluster.run(store_id);
+        cluster.campaign(store_id);
     }
     cluster.settle();
     assert_eq!(cluster.leader(1), Some(3));
-    assert_eq!(cluster.store(3).peer(1).unwrap().term(), term + 1);
+    assert_eq!(cluster.peer(3, 1).term(), term + 1);
 }

@@ -2,23 +2,19 @@
 
 use std::time::Duration;
 
-use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::MessageType;
 use raftstore::Config;
 
 use crate::cluster::liveness::{LivenessCluster, SOON, STEP};
-use crate::cluster::requests::conf_change;
-use crate::cluster::{Cluster, Outcome, peer};
+use crate::cluster::requests::add_learner;
+use crate::cluster::{Cluster, Outcome};
 
 #[test]
 fn new_leader_resends_its_lost_first_entry_quickly() {
     for loses in [false, true] {
         let mut env = LivenessCluster::new();
-        env.cluster.store(1).wake(1).unwrap().campaign();
-        env.cluster.run(1);
-        for _ in 0..SOON {
-            env.step(&mut false);
-        }
+        env.cluster.campaign(1);
+        env.steps(SOON);
         env.cluster.live(3);
         assert_eq!(env.cluster.leader(1), Some(1));
 
@@ -53,9 +49,7 @@ fn leader_transfer_to_a_dead_store_is_aborted() {
         transfer(&mut env).is_ok(),
         "the failure is not detected yet"
     );
-    for _ in 0..SOON {
-        env.step(&mut false);
-    }
+    env.steps(SOON);
     assert!(transfer(&mut env).is_err());
     let written = env.cluster.put(1, 1, "a", "1");
     env.step(&mut false);
@@ -66,8 +60,7 @@ fn leader_transfer_to_a_dead_store_is_aborted() {
 fn leader_that_crashes_before_its_first_liveness_heartbeat_is_replaced() {
     let mut env = LivenessCluster::new();
     env.stores.remove(&1);
-    env.cluster.store(1).wake(1).unwrap().campaign();
-    env.cluster.run(1);
+    env.cluster.campaign(1);
     env.step(&mut false);
     assert_eq!(env.cluster.leader(1), Some(1));
 
@@ -76,9 +69,7 @@ fn leader_that_crashes_before_its_first_liveness_heartbeat_is_replaced() {
     for store_id in [2, 3] {
         env.cluster.store(store_id).tick(now);
     }
-    for _ in 0..SOON {
-        env.step(&mut false);
-    }
+    env.steps(SOON);
     assert!(matches!(env.cluster.leader(1), Some(2 | 3)));
 }
 
@@ -86,10 +77,9 @@ fn leader_that_crashes_before_its_first_liveness_heartbeat_is_replaced() {
 fn leader_stays_while_its_first_liveness_heartbeat_is_in_flight() {
     let mut env = LivenessCluster::new();
     let late = env.stores.remove(&1).unwrap();
-    env.cluster.store(1).wake(1).unwrap().campaign();
-    env.cluster.run(1);
+    env.cluster.campaign(1);
     env.steps(1);
-    let term = env.cluster.store(1).peer(1).unwrap().term();
+    let term = env.cluster.peer(1, 1).term();
     let now = env.cluster.now();
     for store_id in [2, 3] {
         env.cluster.store(store_id).tick(now);
@@ -99,7 +89,7 @@ fn leader_stays_while_its_first_liveness_heartbeat_is_in_flight() {
     env.stores.insert(1, late);
     env.steps(SOON);
     assert_eq!(env.cluster.leader(1), Some(1));
-    assert_eq!(env.cluster.store(1).peer(1).unwrap().term(), term);
+    assert_eq!(env.cluster.peer(1, 1).term(), term);
 }
 
 #[test]
@@ -109,10 +99,7 @@ fn stores_request_support_as_soon_as_they_share_a_region() {
         stores,
         ..
     } = LivenessCluster::with_members(1);
-    let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::AddLearnerNode);
-    change.set_peer(peer(12, 2));
-    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.administer(1, 1, add_learner(12, 2));
     assert_eq!(stores[&1].missing_supporters(), [2].into());
     for _ in 0..SOON {
         cluster.tick(&[1], 1);
@@ -124,8 +111,7 @@ fn stores_request_support_as_soon_as_they_share_a_region() {
 #[test]
 fn leader_that_never_had_support_abandons_its_proposals() {
     let mut env = LivenessCluster::new();
-    env.cluster.store(1).wake(1).unwrap().campaign();
-    env.cluster.run(1);
+    env.cluster.campaign(1);
     env.cluster.settle();
     env.cluster
         .blocked_links
@@ -152,10 +138,10 @@ fn partitioned_leader_steps_down_and_fails_its_requests() {
 #[test]
 fn leader_that_reaches_a_quorum_stays() {
     let mut env = LivenessCluster::partitioned(&[(1, 2)]);
-    let term = env.cluster.store(1).peer(1).unwrap().term();
+    let term = env.cluster.peer(1, 1).term();
     env.steps(2 * SOON);
     assert_eq!(env.cluster.leader(1), Some(1));
-    assert_eq!(env.cluster.store(1).peer(1).unwrap().term(), term);
+    assert_eq!(env.cluster.peer(1, 1).term(), term);
 }
 
 #[test]
@@ -197,7 +183,7 @@ fn down_peer_that_returns_is_reported_as_caught_up() {
     cluster.live(3);
     cluster.crash(3, None);
     cluster.live(50);
-    assert!(cluster.store(1).peer(1).unwrap().is_silent(13));
+    assert!(cluster.peer(1, 1).is_silent(13));
     cluster.transcript.lock().clear();
     cluster.start(3);
     cluster.live(3);
@@ -227,14 +213,14 @@ fn follower_probes_a_silent_leader_on_a_live_store() {
 
 /// Crashes the leader's store, and returns how long the region then has no leader that can write.
 fn failover_time(env: &mut LivenessCluster, mut each_step: impl FnMut(&mut Cluster)) -> Duration {
-    let (applied, _) = env.cluster.store(1).peer(1).unwrap().applied();
+    let (applied, _) = env.cluster.peer(1, 1).applied();
     env.stores.remove(&1);
     env.cluster.crash(1, None);
     for step in 1..=1_200 {
         env.steps(1);
         each_step(&mut env.cluster);
         if let Some(leader) = env.cluster.leader(1)
-            && env.cluster.store(leader).peer(1).unwrap().applied().0 > applied
+            && env.cluster.peer(leader, 1).applied().0 > applied
         {
             return STEP * step;
         }
@@ -272,7 +258,7 @@ fn election_completes_when_messages_take_longer_than_the_retry_interval() {
 fn first_election_completes_on_stores_that_know_their_fsync_is_slow() {
     const FSYNC: Duration = Duration::from_millis(400);
     let mut env = LivenessCluster::partitioned(&[]);
-    let term = env.cluster.store(1).peer(1).unwrap().term();
+    let term = env.cluster.peer(1, 1).term();
     env.delay = Box::new(|message| match message.get_message().get_msg_type() {
         MessageType::MsgRequestVote
         | MessageType::MsgRequestVoteResponse
@@ -285,7 +271,7 @@ fn first_election_completes_on_stores_that_know_their_fsync_is_slow() {
             cluster.store(store_id).record_round_time(FSYNC, now);
         }
     });
-    assert_eq!(env.cluster.store(2).peer(1).unwrap().term(), term + 1);
+    assert_eq!(env.cluster.peer(2, 1).term(), term + 1);
 }
 
 #[test]

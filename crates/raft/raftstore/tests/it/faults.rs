@@ -339,9 +339,7 @@ impl History {
     fn compact_logs(&mut self) {
         let store_id = self.any_store();
         if self.cluster.is_running(store_id) {
-            let now = self.cluster.now();
-            self.cluster.store(store_id).propose_compactions(now);
-            self.cluster.run(store_id);
+            self.cluster.propose_compactions(store_id);
         }
         if !self.cluster.is_running(store_id) {
             return;

@@ -84,7 +84,7 @@ fn follower_serves_no_old_value_behind_a_deposed_leader() {
     }
     cluster.put(cluster.leader(1).unwrap(), 1, "free", "2");
     cluster.settle();
-    assert!(cluster.store(1).peer(1).unwrap().is_leader());
+    assert!(cluster.peer(1, 1).is_leader());
 
     cluster.follower_get(2, 1, "free", 0);
     cluster.live(5);

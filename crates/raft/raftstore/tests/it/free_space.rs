@@ -4,7 +4,7 @@ use raftstore::Config;
 use test_case::test_case;
 
 use crate::cluster::{Cluster, Packet};
-use crate::stalls::{is_append_to_store_3, led_by_store_1};
+use crate::stalls::is_append_to_store_3;
 
 const VALUE_BYTES: u64 = 100 << 10;
 /// An entry is written to the Raft log, to the WAL and to an SST.
@@ -34,8 +34,8 @@ fn appends_to_store_3(cluster: &mut Cluster, entries: u64) -> Vec<Packet> {
     appends
 }
 
-fn last_index_of_store_3(cluster: &mut Cluster) -> u64 {
-    let (_, last_index) = cluster.store(3).peer(1).unwrap().log_span();
+fn last_index_of_store_3(cluster: &Cluster) -> u64 {
+    let (_, last_index) = cluster.peer(3, 1).log_span();
     last_index
 }
 
@@ -51,11 +51,11 @@ fn measure(cluster: &mut Cluster, free_bytes: u64) {
 #[test_case(WriteTime::AfterAllAppends; "not yet in the log")]
 #[test_case(WriteTime::AfterEachAppend; "not yet committed")]
 fn measurement_keeps_the_space_of_entries_that_are(write_time: WriteTime) {
-    let mut cluster = led_by_store_1();
-    let index_before = last_index_of_store_3(&mut cluster);
+    let mut cluster = Cluster::upgraded(Cluster::new);
+    let index_before = last_index_of_store_3(&cluster);
 
     for append in appends_to_store_3(&mut cluster, 30) {
-        let logged_entries = last_index_of_store_3(&mut cluster) - index_before;
+        let logged_entries = last_index_of_store_3(&cluster) - index_before;
         let log_bytes = logged_entries * VALUE_BYTES;
         measure(&mut cluster, DISK_BYTES.saturating_sub(log_bytes));
 
@@ -69,7 +69,7 @@ fn measurement_keeps_the_space_of_entries_that_are(write_time: WriteTime) {
     }
     cluster.run(3);
 
-    let taken_entries = last_index_of_store_3(&mut cluster) - index_before;
+    let taken_entries = last_index_of_store_3(&cluster) - index_before;
     let space = taken_entries * SPACE_PER_ENTRY;
     assert!(
         (DISK_BYTES - RESERVE_BYTES..DISK_BYTES).contains(&space),

@@ -7,8 +7,7 @@ use crate::cluster::{Cluster, Outcome};
 #[test]
 fn write_on_a_full_disk_waits_until_its_outcome_is_known() {
     let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
+    cluster.campaign(1);
     cluster.settle();
 
     cluster.nodes[&1].log.fill_disk(true);

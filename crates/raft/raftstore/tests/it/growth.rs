@@ -3,21 +3,17 @@
 use engine_traits::KvEngine as _;
 use kvproto_messages::eraftpb::ConfChangeType;
 use kvproto_messages::metapb::PeerRole;
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::RaftLog as _;
 use raftstore::Config;
 
-use crate::cluster::requests::conf_change;
-use crate::cluster::{Cluster, Outcome, peer};
+use crate::cluster::requests::{change_request, conf_change};
+use crate::cluster::{Cluster, Outcome};
 
 /// Proposes one conf change for these stores on store 1, and waits until it is applied.
 fn change_peers(cluster: &mut Cluster, kind: ConfChangeType, stores: &[u64]) {
-    let changes = stores.iter().map(|&store_id| {
-        let mut change = ChangePeerRequest::default();
-        change.set_change_type(kind);
-        change.set_peer(peer(10 + store_id, store_id));
-        change
-    });
+    let changes = stores
+        .iter()
+        .map(|&store_id| change_request(kind, 10 + store_id, store_id));
     let outcome = cluster.administer(1, 1, conf_change(changes.collect()));
     cluster.live(10);
     let outcome = outcome.lock();
@@ -39,8 +35,8 @@ fn promote(cluster: &mut Cluster) {
     change_peers(cluster, ConfChangeType::AddNode, &[]);
 }
 
-fn voters(cluster: &mut Cluster, store_id: u64) -> usize {
-    let region = cluster.store(store_id).peer(1).unwrap().region();
+fn voters(cluster: &Cluster, store_id: u64) -> usize {
+    let region = cluster.peer(store_id, 1).region();
     let peers = region.get_peers().iter();
     peers
         .filter(|peer| peer.get_role() == PeerRole::Voter)
@@ -59,10 +55,10 @@ fn first_voter_does_not_lead_alone_after_a_power_loss() {
     assert!(matches!(*written.lock(), Outcome::Done(_)));
 
     cluster.start(1);
-    assert!(!cluster.store(1).peer(1).unwrap().is_leader());
-    assert_eq!(voters(&mut cluster, 1), 3);
+    assert!(!cluster.peer(1, 1).is_leader());
+    assert_eq!(voters(&cluster, 1), 3);
     cluster.live(60);
-    let applied = [1, 2, 3].map(|id| cluster.store(id).peer(1).unwrap().applied());
+    let applied = [1, 2, 3].map(|id| cluster.peer(id, 1).applied());
     assert_eq!(applied, [applied[0]; 3]);
 }
 
@@ -71,7 +67,7 @@ fn applied_conf_change_is_durable_on_every_replica() {
     let mut cluster = sole_voter_with_learners();
     promote(&mut cluster);
     for store_id in 1..=3 {
-        let region = cluster.store(store_id).peer(1).unwrap().region().clone();
+        let region = cluster.peer(store_id, 1).region().clone();
         let durable = cluster.nodes[&store_id].engine.crash().snapshot();
         let state = raftstore::states::region_state(&durable, 1).unwrap();
         assert_eq!(state.unwrap().get_region(), &region, "store {store_id}");
@@ -82,7 +78,7 @@ fn applied_conf_change_is_durable_on_every_replica() {
 #[test]
 fn sole_voter_persists_its_commit_index_with_the_next_entry() {
     let mut cluster = sole_voter_with_learners();
-    let (applied, _) = cluster.store(1).peer(1).unwrap().applied();
+    let (applied, _) = cluster.peer(1, 1).applied();
     cluster.put(1, 1, "k", "1");
     let state = cluster.nodes[&1].log.raft_state(1).unwrap().unwrap();
     assert_eq!(state.get_last_index(), applied + 1);

@@ -3,12 +3,11 @@
 use engine_mem::MemEngine;
 use kvproto_messages::eraftpb::ConfChangeType;
 use kvproto_messages::pdpb::StoreStats;
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::MemoryLog;
-use raftstore::{Config, RecoveryStep, old_copy};
+use raftstore::{RecoveryStep, old_copy};
 use test_case::test_case;
 
-use crate::cluster::requests::conf_change;
+use crate::cluster::requests::{change_peer, remove_peer};
 use crate::cluster::{Cluster, peer};
 
 #[derive(Clone, Copy)]
@@ -24,9 +23,7 @@ enum Loss {
 
 /// Returns a cluster that store 1 leads, and in which store 3 has restarted after `loss`.
 fn cluster_after(loss: Loss) -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.finish_upgrade();
-    cluster.elect(1);
+    let mut cluster = Cluster::upgraded(Cluster::new);
     cluster.put(1, 1, "k", "1");
     cluster.live(3);
     let backup = |cluster: &Cluster| {
@@ -62,7 +59,7 @@ pub(crate) fn damaged_regions(cluster: &mut Cluster, store_id: u64) -> Vec<u64> 
 pub(crate) fn replace_replica(cluster: &mut Cluster, store_id: u64) {
     assert_eq!(damaged_regions(cluster, store_id), [1]);
     let leader = cluster.leader(1).unwrap();
-    let heartbeat = cluster.store(leader).peer(1).unwrap().region_heartbeat();
+    let heartbeat = cluster.peer(leader, 1).region_heartbeat();
     let down = heartbeat.unwrap().take_down_peers();
     let down: Vec<_> = down.iter().map(|it| it.get_peer().get_id()).collect();
     assert_eq!(down, [10 + store_id]);
@@ -71,16 +68,10 @@ pub(crate) fn replace_replica(cluster: &mut Cluster, store_id: u64) {
         (ConfChangeType::AddLearnerNode, 100),
         (ConfChangeType::AddNode, 100),
     ] {
-        let mut change = ChangePeerRequest::default();
-        change.set_change_type(kind);
-        change.set_peer(peer(peer_id, store_id));
-        cluster.administer(leader, 1, conf_change(vec![change]));
+        cluster.administer(leader, 1, change_peer(kind, peer_id, store_id));
         cluster.live(8);
     }
-    assert_eq!(
-        cluster.store(store_id).peer(1).unwrap().me(),
-        &peer(100, store_id)
-    );
+    assert_eq!(cluster.peer(store_id, 1).me(), &peer(100, store_id));
     assert!(damaged_regions(cluster, store_id).is_empty());
 }
 
@@ -115,9 +106,7 @@ fn damaged_replica_does_not_vote(loss: Loss) {
 /// Stores 1 and 3 commit writes while store 2 is down. Then store 1 stops, and store 3 is left with
 /// a copy from before these writes. All stores are down.
 fn cluster_with_an_old_copy() -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.finish_upgrade();
-    cluster.elect(1);
+    let mut cluster = Cluster::upgraded(Cluster::new);
     cluster.live(3);
 
     let node = &cluster.nodes[&3];
@@ -178,10 +167,7 @@ fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them(steps: Vec<Rec
     let now = cluster.now();
     cluster.store(1).recover(steps, now).unwrap();
 
-    let mut removal = ChangePeerRequest::default();
-    removal.set_change_type(ConfChangeType::RemoveNode);
-    removal.set_peer(peer(11, 1));
-    cluster.administer(leader, 1, conf_change(vec![removal]));
+    cluster.administer(leader, 1, remove_peer(11, 1));
     cluster.live(60);
     cluster.crash(1, None);
     cluster.start(1);

@@ -5,22 +5,13 @@ use std::sync::Arc;
 use engine_traits::{Cf, Compression, KvEngine as _};
 use kvproto_messages::import_sstpb::SSTMeta;
 use parking_lot::Mutex;
-use raftstore::{Config, IngestCommand, RecoveryStep, SstId, StagedSsts};
+use raftstore::{IngestCommand, RecoveryStep, SstId, StagedSsts};
 use test_case::test_case;
 
 use crate::cluster::requests::{delete_range, put, remove_peer, split};
-use crate::cluster::{Cluster, Outcome, Packet};
+use crate::cluster::{Cluster, Outcome, Packet, Start};
 
 const ALL: [u64; 3] = [1, 2, 3];
-
-type Start = fn(u64, u64, Config, u64) -> Cluster;
-
-fn cluster(start: Start) -> Cluster {
-    let mut cluster = start(3, 3, Config::default(), 1);
-    cluster.finish_upgrade();
-    cluster.elect(1);
-    cluster
-}
 
 fn staged(cluster: &mut Cluster, store_id: u64) -> Arc<StagedSsts> {
     cluster
@@ -69,11 +60,6 @@ fn ingest(cluster: &mut Cluster, store_id: u64, ssts: &[&SSTMeta]) -> Arc<Mutex<
     outcome
 }
 
-fn write(cluster: &mut Cluster, request: kvproto_messages::raft_cmdpb::Request) {
-    let context = cluster.request_context(1, 1);
-    cluster.write(1, 1, context, vec![request]);
-}
-
 fn rejection(outcome: &Mutex<Outcome>) -> raftstore::Rejection {
     match outcome.lock().clone() {
         Outcome::Rejected(error) => error,
@@ -96,11 +82,11 @@ fn submit_mixed_round(cluster: &mut Cluster) {
     let first = stage(cluster, &ALL, &["a", "b", "c", "d"], "1");
     let second = stage(cluster, &ALL, &["b", "c"], "2");
     let third = stage(cluster, &ALL, &["d"], "3");
-    write(cluster, put("a", "0"));
+    cluster.submit(1, 1, put("a", "0"));
     ingest(cluster, 1, &[&first, &second]);
-    write(cluster, delete_range("c", "e"));
+    cluster.submit(1, 1, delete_range("c", "e"));
     ingest(cluster, 1, &[&third]);
-    write(cluster, put("e", "4"));
+    cluster.submit(1, 1, put("e", "4"));
     cluster.run(1);
 }
 
@@ -108,7 +94,7 @@ fn submit_mixed_round(cluster: &mut Cluster) {
 #[test_case(Cluster::with_async_apply; "async apply")]
 #[test_case(Cluster::pipelined; "pipelined")]
 fn i06_i07_writes_and_overlapping_files_take_effect_in_log_order(start: Start) {
-    let mut cluster = cluster(start);
+    let mut cluster = Cluster::upgraded(start);
     submit_mixed_round(&mut cluster);
     cluster.live(3);
     assert_values(&cluster, "12-3");
@@ -122,7 +108,7 @@ fn i03_crash_at_any_step_gives_equal_replicas_without_a_snapshot() {
         .into_iter()
         .flat_map(|it| (0..40).map(move |n| (it, n)))
     {
-        let mut cluster = cluster(Cluster::with_async_apply);
+        let mut cluster = Cluster::upgraded(Cluster::with_async_apply);
         submit_mixed_round(&mut cluster);
         for _ in 0..steps {
             cluster.step();
@@ -140,11 +126,11 @@ fn i03_crash_at_any_step_gives_equal_replicas_without_a_snapshot() {
 
 #[test]
 fn i02_repeated_ingest_is_applied_once() {
-    let mut cluster = cluster(Cluster::with_async_apply);
+    let mut cluster = Cluster::upgraded(Cluster::with_async_apply);
     let sst = stage(&mut cluster, &ALL, &["a"], "1");
     let [first, second] = [(); 2].map(|()| ingest(&mut cluster, 1, &[&sst]));
     assert!(rejection(&second).message.contains("ingest file conflict"));
-    write(&mut cluster, put("a", "2"));
+    cluster.submit(1, 1, put("a", "2"));
     cluster.run(1);
     cluster.live(3);
     assert!(matches!(*first.lock(), Outcome::Done(_)));
@@ -167,29 +153,28 @@ fn i04_unusable_file_costs_the_replica_a_snapshot(
     stores: &[u64],
     damaged: Option<u64>,
 ) {
-    let mut cluster = cluster(start);
+    let mut cluster = Cluster::upgraded(start);
     let sst = stage(&mut cluster, stores, &["a", "b"], "1");
     if let Some(store_id) = damaged {
         let path = staged(&mut cluster, store_id).path(&SstId::of(&sst).unwrap());
         std::fs::write(path, "no entries").unwrap();
     }
     ingest(&mut cluster, 1, &[&sst]);
-    write(&mut cluster, put("b", "2"));
+    cluster.submit(1, 1, put("b", "2"));
     cluster.run(1);
     cluster.live(40);
     cluster.put(cluster.leader(1).unwrap(), 1, "c", "3");
     cluster.live(3);
     assert_values(&cluster, "123-");
     assert!(cluster.made > 0);
-    assert!(
-        ALL.iter()
-            .all(|it| !cluster.store(*it).peer(1).unwrap().is_quarantined())
-    );
+    for store_id in ALL {
+        assert!(!cluster.peer(store_id, 1).is_quarantined());
+    }
 }
 
 #[test]
 fn i05_change_of_the_epoch_rejects_the_files_on_all_replicas() {
-    let mut cluster = cluster(Cluster::new);
+    let mut cluster = Cluster::upgraded(Cluster::new);
     let sst = stage(&mut cluster, &ALL, &["a", "d"], "1");
     cluster.administer(1, 1, split("b", 2, vec![21, 22, 23]));
     assert!(rejection(&ingest(&mut cluster, 1, &[&sst])).has_server_is_busy());
@@ -210,7 +195,7 @@ fn i05_change_of_the_epoch_rejects_the_files_on_all_replicas() {
 
 #[test]
 fn ingest_waits_for_disk_space() {
-    let mut cluster = cluster(Cluster::new);
+    let mut cluster = Cluster::upgraded(Cluster::new);
     let sst = stage(&mut cluster, &ALL, &["a"], "1");
     let outcome = ingest(&mut cluster, 1, &[&sst]);
     cluster.nodes[&1].engine.fill_disk(true);
@@ -225,7 +210,7 @@ fn ingest_waits_for_disk_space() {
 
 /// Returns a cluster in which store 3 lacks an ingested file, and has not got its snapshot yet.
 pub(crate) fn cluster_with_missing_file() -> Cluster {
-    let mut cluster = cluster(Cluster::new);
+    let mut cluster = Cluster::upgraded(Cluster::new);
     let sst = stage(&mut cluster, &[1, 2], &["a"], "1");
     ingest(&mut cluster, 1, &[&sst]);
     cluster.live_dropping(8, Packet::is_snapshot);

@@ -6,15 +6,12 @@ use kvproto_messages::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use protobuf::Message as _;
 use raftstore::{Config, SnapshotFiles};
 
-use crate::cluster::requests::put;
+use crate::cluster::requests::{add_learner, put};
 use crate::cluster::{Cluster, Outcome, Packet};
 
 /// Returns a cluster in which store 1 leads and all peers have three entries.
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    let mut cluster = Cluster::led_by_store_1();
     for value in ["1", "2"] {
         cluster.put(1, 1, "k", value);
         cluster.live(3);
@@ -24,8 +21,7 @@ fn cluster() -> Cluster {
 
 /// Returns the leader's next message of that type to store 2.
 fn next(cluster: &mut Cluster, kind: MessageType) -> RaftMessage {
-    let context = cluster.request_context(1, 1);
-    cluster.write(1, 1, context, vec![put("k", "3")]);
+    cluster.submit(1, 1, put("k", "3"));
     cluster.tick(&[1], 2);
     let message = cluster.wire.iter().find_map(|packet| match packet {
         Packet::Message(message)
@@ -49,10 +45,7 @@ fn assert_makes_progress(cluster: &mut Cluster) {
         "{:?}",
         outcome.lock()
     );
-    let applied = |store_id: u64| {
-        let store = cluster.nodes[&store_id].store.as_ref().unwrap();
-        store.peer(1).unwrap().applied()
-    };
+    let applied = |store_id| cluster.peer(store_id, 1).applied();
     assert_eq!([applied(2), applied(3)], [applied(1), applied(1)]);
 }
 
@@ -92,13 +85,11 @@ fn invalid_appends_are_dropped() {
     ];
     for (name, spoil) in appends {
         let mut cluster = cluster();
-        let before = cluster.store(2).peer(1).unwrap().term();
+        let before = cluster.peer(2, 1).term();
         let mut message = next(&mut cluster, MessageType::MsgAppend);
         spoil(&mut message);
-        let now = cluster.now();
-        cluster.store(2).receive(message, now).unwrap();
-        cluster.run(2);
-        assert_eq!(cluster.store(2).peer(1).unwrap().term(), before, "{name}");
+        cluster.receive(2, message);
+        assert_eq!(cluster.peer(2, 1).term(), before, "{name}");
         assert_makes_progress(&mut cluster);
     }
 }
@@ -111,10 +102,8 @@ fn heartbeat_of_a_non_member_with_a_commit_index_beyond_the_log_is_dropped() {
     message.mut_message().commit = 1_000;
     message.mut_message().from = 99;
     message.set_from_peer(crate::cluster::peer(99, 1));
-    let now = cluster.now();
-    cluster.store(2).receive(message, now).unwrap();
-    cluster.run(2);
-    assert!(!cluster.store(2).peer(1).unwrap().is_quarantined());
+    cluster.receive(2, message);
+    assert!(!cluster.peer(2, 1).is_quarantined());
     assert_makes_progress(&mut cluster);
 }
 
@@ -133,15 +122,9 @@ fn misaddressed_messages_are_dropped() {
         let mut cluster = cluster();
         let mut message = next(&mut cluster, MessageType::MsgAppend);
         address(&mut message);
-        let before = cluster.store(2).peer(1).unwrap().log_span();
-        let now = cluster.now();
-        cluster.store(2).receive(message, now).unwrap();
-        cluster.run(2);
-        assert_eq!(
-            cluster.store(2).peer(1).unwrap().log_span(),
-            before,
-            "{name}"
-        );
+        let before = cluster.peer(2, 1).log_span();
+        cluster.receive(2, message);
+        assert_eq!(cluster.peer(2, 1).log_span(), before, "{name}");
         assert_eq!(cluster.store(2).peers().count(), 1, "{name}");
         assert_makes_progress(&mut cluster);
     }
@@ -152,11 +135,7 @@ fn awaited_snapshot() -> (Cluster, RaftMessage, SnapshotFiles) {
     let mut cluster = Cluster::new(2, 1, Config::default(), 1);
     cluster.live(1);
     cluster.put(1, 1, "k", "1");
-    let mut change = kvproto_messages::raft_cmdpb::ChangePeerRequest::default();
-    change.set_change_type(kvproto_messages::eraftpb::ConfChangeType::AddLearnerNode);
-    change.set_peer(crate::cluster::peer(12, 2));
-    let request = crate::cluster::requests::conf_change(vec![change]);
-    cluster.administer(1, 1, request);
+    cluster.administer(1, 1, add_learner(12, 2));
     for _ in 0..1000 {
         match cluster.wire.pop_front() {
             Some(Packet::Snapshot(message, files)) => return (cluster, message, files),
@@ -242,12 +221,12 @@ fn invalid_snapshots_are_rejected_and_sent_again() {
         let (mut cluster, mut message, mut files) = awaited_snapshot();
         spoil(&mut message, &mut files);
         cluster.deliver(Packet::Snapshot(message, files));
-        let peer = cluster.store(2).peer(1).unwrap();
+        let peer = cluster.peer(2, 1);
         assert!(!peer.is_initialized(), "{name}");
         assert!(!cluster.snapshots(2).join("1").exists(), "{name}");
 
         cluster.live(10);
-        let peer = cluster.store(2).peer(1).unwrap();
+        let peer = cluster.peer(2, 1);
         assert!(peer.is_initialized(), "{name}: it is not sent again");
     }
 }

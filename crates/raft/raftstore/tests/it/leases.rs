@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use kvproto_messages::eraftpb::MessageType;
-use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::SUPPORT_DURATION_MAX;
 use raftstore::Config;
 
 use crate::cluster::liveness::{LivenessCluster, SOON};
-use crate::cluster::{Cluster, Outcome, Packet, peer};
+use crate::cluster::{Cluster, Outcome, Packet, raft_message, short_log};
 
-fn has_lease(cluster: &mut Cluster, store_id: u64) -> bool {
+fn has_lease(cluster: &Cluster, store_id: u64) -> bool {
     let now = cluster.now();
-    let lease = cluster.store(store_id).peer(1).unwrap().lease();
+    let lease = cluster.peer(store_id, 1).lease();
     lease.held_at(now)
 }
 
@@ -44,12 +43,7 @@ fn snapshot_for_store_3(env: &mut LivenessCluster) -> Packet {
 fn follower_stays_bound_after_a_snapshot() {
     // A leader of an earlier version sends no tag with a snapshot.
     for has_tag in [true, false] {
-        let config = Config {
-            log_min_removed: 1,
-            log_max_entries: 4,
-            ..Config::default()
-        };
-        let mut env = LivenessCluster::led_by_store_1(Cluster::new(3, 3, config, 1));
+        let mut env = LivenessCluster::led_by_store_1(Cluster::new(3, 3, short_log(), 1));
         let mut snapshot = snapshot_for_store_3(&mut env);
         if let Packet::Snapshot(message, _) = &mut snapshot
             && !has_tag
@@ -62,7 +56,7 @@ fn follower_stays_bound_after_a_snapshot() {
         env.cluster.blocked_links.extend([(1, 2), (2, 1)]);
         env.blocked_raft_links.extend([(1, 3), (3, 1)]);
         env.ticks(&[2, 3], 60);
-        assert!(has_lease(&mut env.cluster, 1));
+        assert!(has_lease(&env.cluster, 1));
         assert_eq!(env.cluster.leader(1), Some(1), "tag {has_tag}");
     }
 }
@@ -80,11 +74,11 @@ fn lease_ends_when_a_leader_steps_down_while_apply_is_stuck() {
         env.cluster.put(1, 1, key, "1");
         env.steps(1);
     }
-    assert!(has_lease(&mut env.cluster, 1));
+    assert!(has_lease(&env.cluster, 1));
     // The leader sends no Raft heartbeats, so check quorum fails.
     env.ticks(&[1], 25);
-    assert!(!env.cluster.store(1).peer(1).unwrap().is_leader());
-    assert!(!has_lease(&mut env.cluster, 1));
+    assert!(!env.cluster.peer(1, 1).is_leader());
+    assert!(!has_lease(&env.cluster, 1));
 }
 
 #[test]
@@ -100,15 +94,9 @@ fn restarted_store_neither_votes_nor_campaigns_while_its_support_may_last() {
     let cluster = &mut env.cluster;
     let started = cluster.now();
 
-    let restarted = cluster.store(3).peer(1).unwrap();
-    let mut pre_vote = RaftMessage::default();
-    pre_vote.set_region_id(1);
-    pre_vote.set_region_epoch(restarted.region().get_region_epoch().clone());
-    pre_vote.set_from_peer(peer(12, 2));
-    pre_vote.set_to_peer(peer(13, 3));
+    let restarted = cluster.peer(3, 1);
+    let mut pre_vote = raft_message(MessageType::MsgRequestPreVote, 12, 13, restarted.term() + 1);
     let message = pre_vote.mut_message();
-    message.set_msg_type(MessageType::MsgRequestPreVote);
-    (message.from, message.to, message.term) = (12, 13, restarted.term() + 1);
     (message.index, message.log_term) = (restarted.log_span().1, restarted.term());
 
     let mut sent = Vec::new();
@@ -131,16 +119,14 @@ fn restarted_store_neither_votes_nor_campaigns_while_its_support_may_last() {
 #[test]
 fn lease_returns_after_a_lost_timeout_now() {
     let mut env = LivenessCluster::partitioned(&[]);
-    let leader = env.cluster.store(1).wake(1).unwrap();
-    leader.transfer_leader(12).unwrap();
-    env.cluster.run(1);
+    env.cluster.transfer_leader(1, 12);
     let timeout_now = env.cluster.wire.pop_front().unwrap();
     let kind = timeout_now.message().get_message().get_msg_type();
     assert_eq!(kind, MessageType::MsgTimeoutNow);
-    assert!(!has_lease(&mut env.cluster, 1));
+    assert!(!has_lease(&env.cluster, 1));
 
     env.ticks(&[1, 2, 3], 5);
-    assert!(has_lease(&mut env.cluster, 1));
+    assert!(has_lease(&env.cluster, 1));
     // The message is for an earlier term by now.
     env.cluster.deliver(timeout_now);
     env.steps(SOON);

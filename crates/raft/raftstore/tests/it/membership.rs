@@ -1,13 +1,11 @@
 //! Conf changes and peer removals that overlap with an election or with each other.
 
-use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
+use kvproto_messages::eraftpb::MessageType;
 use kvproto_messages::metapb::PeerRole;
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
-use kvproto_messages::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
-use crate::cluster::requests::conf_change;
-use crate::cluster::{Cluster, peer};
+use crate::cluster::requests::add_learner;
+use crate::cluster::{Cluster, peer, raft_message};
 
 fn led_by_store_1() -> Cluster {
     let mut cluster = Cluster::new(3, 3, Config::default(), 1);
@@ -19,21 +17,18 @@ fn led_by_store_1() -> Cluster {
 #[test]
 fn leader_steps_down_when_it_applies_its_own_demotion() {
     let mut cluster = led_by_store_1();
-    let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::AddLearnerNode);
-    change.set_peer(peer(12, 2));
     // Only store 2 gets the entry, so only it can win the next election.
     cluster.blocked_links.extend([(1, 3), (2, 1)]);
-    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.administer(1, 1, add_learner(12, 2));
     cluster.settle();
     cluster.crash(1, None);
     cluster.blocked_links.clear();
     for _ in 0..60 {
-        if cluster.store(2).peer(1).unwrap().me().get_role() == PeerRole::Voter {
+        if cluster.peer(2, 1).me().get_role() == PeerRole::Voter {
             cluster.live(1);
         }
     }
-    let demoted = cluster.store(2).peer(1).unwrap();
+    let demoted = cluster.peer(2, 1);
     assert_eq!(demoted.me().get_role(), PeerRole::Learner);
     assert!(!demoted.is_leader());
 
@@ -45,21 +40,13 @@ fn leader_steps_down_when_it_applies_its_own_demotion() {
 #[test]
 fn tombstone_message_does_not_destroy_the_successor_of_its_peer() {
     let mut cluster = led_by_store_1();
-    let to_peer = |peer_id| {
-        let mut message = RaftMessage::default();
-        message.set_region_id(1);
-        message.mut_region_epoch().set_version(1);
-        message.mut_region_epoch().set_conf_ver(3);
-        message.set_from_peer(peer(11, 1));
-        message.set_to_peer(peer(peer_id, 3));
-        message
-    };
-    let mut tombstone = to_peer(13);
+    let mut heartbeat = raft_message(MessageType::MsgHeartbeat, 11, 33, 6);
+    heartbeat.mut_region_epoch().set_conf_ver(3);
+
+    let mut tombstone = heartbeat.clone();
+    tombstone.clear_message();
+    tombstone.set_to_peer(peer(13, 3));
     tombstone.set_is_tombstone(true);
-    let mut heartbeat = to_peer(33);
-    let message = heartbeat.mut_message();
-    message.set_msg_type(MessageType::MsgHeartbeat);
-    (message.from, message.to, message.term) = (11, 33, 6);
 
     // Both arrive before the next round.
     let now = cluster.now();

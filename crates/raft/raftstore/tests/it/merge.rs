@@ -5,7 +5,7 @@ use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest};
 use raftstore::Config;
 
 use crate::cluster::requests::{put, remove_peer, split};
-use crate::cluster::{Cluster, Outcome, Packet, show};
+use crate::cluster::{Cluster, Outcome, Packet, short_log, show};
 
 const STORES: [u64; 3] = [1, 2, 3];
 
@@ -147,12 +147,7 @@ fn lagging_replica_prevents_the_merge_but_not_writes() {
 
 #[test]
 fn snapshot_is_accepted_with_another_region_between_its_old_and_new_range() {
-    let config = Config {
-        log_min_removed: 1,
-        log_max_entries: 4,
-        ..Config::default()
-    };
-    let mut cluster = two_regions(Cluster::new(3, 3, config, 1));
+    let mut cluster = two_regions(Cluster::new(3, 3, short_log(), 1));
 
     // Region 2 moves from [, m) to [p, ) while store 3 is down.
     cluster.crash(3, None);
@@ -174,7 +169,7 @@ fn snapshot_is_accepted_with_another_region_between_its_old_and_new_range() {
         30,
         |packet| matches!(packet, Packet::Snapshot(message, _) if message.get_region_id() == 2),
     );
-    assert!(cluster.store(3).peer(4).unwrap().is_initialized());
+    assert!(cluster.peer(3, 4).is_initialized());
 
     cluster.live(30);
     assert_eq!(regions(&mut cluster, 3), regions(&mut cluster, 1));
@@ -202,7 +197,7 @@ fn merge_rolls_back_when_its_target_enters_flashback() {
 
     for store_id in STORES {
         for region_id in [1, 2] {
-            let peer = cluster.store(store_id).peer(region_id).unwrap();
+            let peer = cluster.peer(store_id, region_id);
             assert!(peer.region().get_is_in_flashback() && !peer.is_merging());
         }
     }
@@ -222,10 +217,10 @@ fn merge_rolls_back_when_the_source_is_stuck_beside_the_leader_of_the_target() {
 
     cluster.merge(1, 2, 1);
     cluster.live_dropping(20, is_for_stuck_source);
-    assert!(cluster.store(1).peer(2).unwrap().is_merging());
+    assert!(cluster.peer(1, 2).is_merging());
     let report = cluster.store(1).meta().stall_report();
     assert_eq!(report.prepared_merges, [(2, 1)].into());
 
     cluster.live_dropping(30, is_for_stuck_source);
-    assert!(!cluster.store(1).peer(2).unwrap().is_merging());
+    assert!(!cluster.peer(1, 2).is_merging());
 }

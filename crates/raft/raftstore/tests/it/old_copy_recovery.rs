@@ -2,23 +2,19 @@
 
 use engine_traits::KvEngine as _;
 use raft_log_engine::MemoryLog;
-use raftstore::{Config, RecoveryStep, ReplicaReport, old_copy};
+use raftstore::{RecoveryStep, ReplicaReport, old_copy};
 use test_case::test_case;
 
-use crate::cluster::Cluster;
 use crate::cluster::requests::split;
+use crate::cluster::{Cluster, Start};
 
 const STORES: [u64; 3] = [1, 2, 3];
 
 /// It is above the ids of all peers of these tests.
 const NEW_PEER_ID: u64 = 50;
 
-type Start = fn(u64, u64, Config, u64) -> Cluster;
-
 fn led_by_store_1(start: Start) -> Cluster {
-    let mut cluster = start(3, 3, Config::default(), 1);
-    cluster.finish_upgrade();
-    cluster.elect(1);
+    let mut cluster = Cluster::upgraded(start);
     cluster.live(3);
     cluster
 }

@@ -8,7 +8,7 @@ use raftstore::{AppliedCommand, ApplyObserver, Config, StoreHooks};
 use test_case::test_case;
 
 use crate::cluster::requests::split;
-use crate::cluster::{Cluster, Outcome};
+use crate::cluster::{Cluster, Outcome, Start};
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::pipelined(3, 3, Config::default(), 1);
@@ -22,15 +22,14 @@ fn cluster() -> Cluster {
 #[test_case(&[2, 3], false; "leader alone is no quorum")]
 fn only_synced_entries_count_towards_a_quorum(hung: &[u64], commits: bool) {
     let mut cluster = cluster();
-    let committed =
-        |cluster: &mut Cluster| cluster.store(1).peer(1).unwrap().status().hard_state.commit;
-    let before = committed(&mut cluster);
+    let committed = |cluster: &Cluster| cluster.peer(1, 1).status().hard_state.commit;
+    let before = committed(&cluster);
     for store_id in hung {
         cluster.workers(*store_id).is_disk_hung = true;
     }
     let outcome = cluster.put(1, 1, "k", "1");
     cluster.live(3);
-    assert_eq!(committed(&mut cluster) > before, commits);
+    assert_eq!(committed(&cluster) > before, commits);
     for store_id in hung {
         cluster.workers(*store_id).is_disk_hung = false;
     }
@@ -72,7 +71,7 @@ impl ApplyObserver for Recorder {
 
 #[test_case(Cluster::new; "inline")]
 #[test_case(Cluster::pipelined; "pipelined")]
-fn observers_get_each_applied_command_in_log_order(begin: fn(u64, u64, Config, u64) -> Cluster) {
+fn observers_get_each_applied_command_in_log_order(begin: Start) {
     let mut cluster = begin(3, 3, Config::default(), 1);
     let recorders = [1, 2].map(|store_id| {
         let recorder = Arc::new(Recorder::default());
@@ -86,7 +85,7 @@ fn observers_get_each_applied_command_in_log_order(begin: fn(u64, u64, Config, u
     });
     cluster.elect(1);
 
-    let (_, last) = cluster.store(1).peer(1).unwrap().log_span();
+    let (_, last) = cluster.peer(1, 1).log_span();
     cluster.put(1, 1, "a", "1");
     cluster.administer(1, 1, split("m", 2, vec![21, 22, 23]));
     cluster.live(3);

@@ -1,14 +1,13 @@
 //! Crashes at chosen points, and the recovery after a restart.
 
 use engine_traits::{Cf, KvEngine, Peekable, WriteBatch as _, WriteOptions};
-use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
-use kvproto_messages::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::MessageType;
 use kvproto_messages::raft_serverpb::{RaftLocalState, RaftMessage};
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog as _};
 use raftstore::{Config, Output};
 
-use crate::cluster::requests::{conf_change, split};
-use crate::cluster::{Cluster, Outcome, Packet, peer};
+use crate::cluster::requests::{add_learner, put, remove_peer, split};
+use crate::cluster::{Cluster, Outcome, Packet, raft_message, short_log};
 
 fn written(outcome: &parking_lot::Mutex<Outcome>) -> bool {
     matches!(&*outcome.lock(), Outcome::Done(_))
@@ -17,12 +16,7 @@ fn written(outcome: &parking_lot::Mutex<Outcome>) -> bool {
 /// Returns a cluster whose next packet is a snapshot for a store that was down, with the ids of the
 /// leader's store and that store.
 fn store_before_snapshot() -> (Cluster, u64, u64) {
-    let config = Config {
-        log_min_removed: 1,
-        log_max_entries: 4,
-        ..Config::default()
-    };
-    let mut cluster = Cluster::new(3, 3, config, 1);
+    let mut cluster = Cluster::new(3, 3, short_log(), 1);
     cluster.live(25);
     let leader = cluster.leader(1).unwrap();
     let lagging = leader % 3 + 1;
@@ -32,9 +26,7 @@ fn store_before_snapshot() -> (Cluster, u64, u64) {
         cluster.live(5);
         assert!(written(&outcome));
     }
-    let now = cluster.now();
-    cluster.store(leader).propose_compactions(now);
-    cluster.run(leader);
+    cluster.propose_compactions(leader);
     cluster.settle();
     cluster.start(lagging);
 
@@ -83,11 +75,7 @@ fn assert_replicates(cluster: &mut Cluster, leader: u64, lagging: u64) {
     let outcome = cluster.put(leader, 1, "k", "6");
     cluster.live(5);
     assert!(written(&outcome));
-    let value = cluster.nodes[&lagging]
-        .engine
-        .get(Cf::Default, b"zk")
-        .unwrap();
-    assert_eq!(value.as_deref(), Some(&b"6"[..]));
+    assert_eq!(cluster.value(lagging, "k").as_deref(), Some("6"));
 }
 
 #[test]
@@ -98,13 +86,9 @@ fn snapshot_restore_completes_after_a_crash_between_engine_and_log() {
     let sender = cluster.store(leader).wake(1).unwrap();
     sender.snapshot_sent(10 + lagging, false);
 
-    let restored = cluster.store(lagging).peer(1).unwrap().applied();
+    let restored = cluster.peer(lagging, 1).applied();
     assert!(restored.0 > 10, "{restored:?}");
-    let value = cluster.nodes[&lagging]
-        .engine
-        .get(Cf::Default, b"zk")
-        .unwrap();
-    assert_eq!(value.as_deref(), Some(&b"5"[..]));
+    assert_eq!(cluster.value(lagging, "k").as_deref(), Some("5"));
     assert_replicates(&mut cluster, leader, lagging);
 }
 
@@ -183,33 +167,24 @@ fn region_with_missing_snapshot_files_is_corrupt() {
 
 #[test]
 fn files_of_a_failed_restore_are_removed_with_the_replica() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.elect(1);
+    let mut cluster = Cluster::led_by_store_1();
 
     let restore_dir = cluster.snapshots(3).join("1");
     std::fs::create_dir_all(&restore_dir).unwrap();
     std::fs::write(restore_dir.join("message"), "of a failed restore").unwrap();
 
-    let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::RemoveNode);
-    change.set_peer(peer(13, 3));
-    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.administer(1, 1, remove_peer(13, 3));
     cluster.live(60);
 
     assert!(cluster.store(3).peer(1).is_none());
     assert!(!restore_dir.exists());
 }
 
-fn vote(from: u64, store_id: u64) -> RaftMessage {
-    let mut message = RaftMessage::default();
+fn vote(from: u64) -> RaftMessage {
+    let mut message = raft_message(MessageType::MsgRequestVote, from, 94, 7);
     message.set_region_id(9);
-    message.set_from_peer(peer(from, store_id));
-    message.set_to_peer(peer(94, 4));
-    message.mut_region_epoch().set_version(1);
     message.mut_region_epoch().set_conf_ver(4);
     let vote = message.mut_message();
-    vote.set_msg_type(MessageType::MsgRequestVote);
-    (vote.from, vote.to, vote.term) = (from, 94, 7);
     (vote.log_term, vote.index) = (6, 8);
     message
 }
@@ -217,8 +192,8 @@ fn vote(from: u64, store_id: u64) -> RaftMessage {
 #[test]
 fn vote_of_an_uninitialized_peer_survives_a_crash() {
     let mut cluster = Cluster::new(4, 1, Config::default(), 1);
-    for (from, store_id, granted) in [(91, 1, true), (92, 2, false), (91, 1, true)] {
-        cluster.deliver(Packet::Message(vote(from, store_id)));
+    for (from, granted) in [(91, true), (92, false), (91, true)] {
+        cluster.deliver(Packet::Message(vote(from)));
         let response = cluster
             .wire
             .pop_back()
@@ -259,10 +234,7 @@ fn interrupted_peer_removal_completes_after_a_restart() {
     let outcome = cluster.put(leader, 1, "k", "1");
     cluster.live(5);
     assert!(written(&outcome));
-    let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::RemoveNode);
-    change.set_peer(peer(10 + other, other));
-    cluster.administer(leader, 1, conf_change(vec![change]));
+    cluster.administer(leader, 1, remove_peer(10 + other, other));
     cluster.live(30);
     assert!(cluster.store(other).peer(1).is_none());
 
@@ -316,9 +288,7 @@ fn failed_log_write_returns_an_error() {
     let mut cluster = Cluster::new(1, 1, Config::default(), 1);
     cluster.live(1);
     cluster.nodes[&1].log.fail_writes(true);
-    let context = cluster.request_context(1, 1);
-    let request = crate::cluster::requests::put("a", "1");
-    let outcome = cluster.write(1, 1, context, vec![request]);
+    let outcome = cluster.submit(1, 1, put("a", "1"));
     let now = cluster.now();
     let result = cluster.store(1).run(now);
     assert!(result.is_err(), "{:?}", result.map(|output| output.events));
@@ -332,13 +302,8 @@ fn failed_log_write_returns_an_error() {
 #[test]
 fn vote_guard_survives_the_replacement_of_its_peer() {
     let mut cluster = Cluster::new(4, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
-    let mut added = ChangePeerRequest::default();
-    added.set_change_type(ConfChangeType::AddLearnerNode);
-    added.set_peer(peer(14, 4));
-    cluster.administer(1, 1, conf_change(vec![added]));
+    cluster.elect(1);
+    cluster.administer(1, 1, add_learner(14, 4));
     let next = |cluster: &mut Cluster| loop {
         match cluster.wire.pop_front() {
             Some(packet) => return packet,
@@ -379,31 +344,21 @@ fn vote_guard_survives_the_replacement_of_its_peer() {
 /// reads.
 #[test]
 fn vote_guard_survives_a_higher_term() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    let mut cluster = Cluster::led_by_store_1();
     cluster.put(1, 1, "k", "1");
     cluster.live(3);
     let now = cluster.now();
-    let leader = cluster.store(1).peer(1).unwrap();
+    let leader = cluster.peer(1, 1);
     assert!(leader.lease().held_at(now));
     let term = leader.term();
     let from_candidate = |kind, reject| {
-        let mut message = RaftMessage::default();
-        message.set_region_id(1);
-        message.set_from_peer(peer(12, 2));
-        message.set_to_peer(peer(13, 3));
-        message.mut_region_epoch().set_version(1);
-        message.mut_region_epoch().set_conf_ver(1);
+        let mut message = raft_message(kind, 12, 13, term + 1);
         let raft = message.mut_message();
-        raft.set_msg_type(kind);
-        (raft.from, raft.to, raft.term) = (12, 13, term + 1);
         (raft.index, raft.log_term, raft.reject) = (1 << 20, term, reject);
         Packet::Message(message)
     };
     cluster.deliver(from_candidate(MessageType::MsgRequestPreVoteResponse, true));
-    assert_eq!(cluster.store(3).peer(1).unwrap().term(), term + 1);
+    assert_eq!(cluster.peer(3, 1).term(), term + 1);
     for kind in [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote] {
         cluster.deliver(from_candidate(kind, false));
         let response = cluster.wire.iter().find(|it| it.link() == (3, 2));
@@ -415,16 +370,11 @@ fn vote_guard_survives_a_higher_term() {
 /// has returned.
 #[test]
 fn restarted_store_votes_for_a_transferee() {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
-    cluster.live(3);
+    let mut cluster = Cluster::led_by_store_1();
     cluster.crash(3, None);
     cluster.start(3);
     cluster.live(3);
-    let leader = cluster.store(1).wake(1).unwrap();
-    leader.transfer_leader(12).unwrap();
-    cluster.run(1);
+    cluster.transfer_leader(1, 12);
     let timeout_now = cluster.wire.pop_front().unwrap();
     cluster.crash(1, None);
     cluster.deliver(timeout_now);

@@ -9,7 +9,7 @@ use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, ChangePeerRequest
 use raftstore::Config;
 use test_tools::script::{self, Args};
 
-use crate::cluster::requests::{conf_change, delete_range, put, split};
+use crate::cluster::requests::{change_request, conf_change, delete_range, put, split};
 use crate::cluster::{Cluster, peer, show};
 
 #[test]
@@ -74,15 +74,13 @@ fn run(cluster: &mut Cluster, args: &Args<'_>) {
         "put" => {
             let keys: Vec<_> = args.need("keys").split(',').collect();
             for key in keys {
-                let context = cluster.request_context(store, region);
-                cluster.write(store, region, context, vec![put(key, args.need("value"))]);
+                cluster.submit(store, region, put(key, args.need("value")));
             }
             cluster.run(store);
         }
         "delete-range" => {
             let (from, to) = (args.need("from"), args.get("to").unwrap_or_default());
-            let context = cluster.request_context(store, region);
-            cluster.write(store, region, context, vec![delete_range(from, to)]);
+            cluster.submit(store, region, delete_range(from, to));
             cluster.run(store);
         }
         "get" => {
@@ -200,10 +198,7 @@ fn changes(args: &Args<'_>) -> Vec<ChangePeerRequest> {
     let mut changes = Vec::new();
     for (name, kind) in kinds {
         for id in args.numbers(name) {
-            let mut change = ChangePeerRequest::default();
-            change.set_change_type(kind);
-            change.set_peer(peer(id, id % 10));
-            changes.push(change);
+            changes.push(change_request(kind, id, id % 10));
         }
     }
     changes

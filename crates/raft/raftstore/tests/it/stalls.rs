@@ -10,16 +10,9 @@ use crate::ingest::cluster_with_missing_file;
 /// Enough for the leader to find a stuck follower, and for its store to confirm that.
 const REPORT_TICKS: u64 = 55;
 
-pub(crate) fn led_by_store_1() -> Cluster {
-    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
-    cluster.finish_upgrade();
-    cluster.elect(1);
-    cluster
-}
-
 /// Returns a cluster whose leader, on store 1, knows that `store_id` has only its reserve left.
 fn with_store_at_its_reserve(store_id: u64) -> Cluster {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::upgraded(Cluster::new);
     let meta = cluster.store(store_id).meta().clone();
     meta.set_disk_status(kv::DiskStatus::AlmostFull);
     cluster.live(3);
@@ -33,12 +26,7 @@ pub(crate) fn is_append_to_store_3(packet: &Packet) -> bool {
 
 /// Returns whether PD gets both reports on which it replaces the replica on store 3.
 fn is_reported(cluster: &mut Cluster) -> bool {
-    let heartbeat = cluster
-        .store(1)
-        .peer(1)
-        .unwrap()
-        .region_heartbeat()
-        .unwrap();
+    let heartbeat = cluster.peer(1, 1).region_heartbeat().unwrap();
     let is_down = heartbeat
         .get_down_peers()
         .iter()
@@ -50,7 +38,7 @@ fn is_reported(cluster: &mut Cluster) -> bool {
 
 #[test]
 fn follower_that_gets_no_entries_is_reported_until_it_advances() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::upgraded(Cluster::new);
     cluster.put(1, 1, "k", "1");
 
     cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
@@ -63,7 +51,7 @@ fn follower_that_gets_no_entries_is_reported_until_it_advances() {
 
 #[test]
 fn stuck_follower_keeps_its_vote() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::upgraded(Cluster::new);
     cluster.put(1, 1, "k", "1");
     cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
 
@@ -98,7 +86,7 @@ fn follower_at_its_reserve_gets_no_entries_even_if_its_own_responses_are_late() 
 
 #[test]
 fn follower_at_its_reserve_takes_none_of_the_large_appends_in_flight() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::upgraded(Cluster::new);
     let value = "v".repeat(100 << 10);
     for key in ["a", "b", "c"] {
         cluster.put(1, 1, key, &value);
@@ -153,7 +141,7 @@ fn follower_with_an_apply_backlog_does_not_get_the_leadership() {
 
 #[test]
 fn time_for_which_a_store_was_down_does_not_count() {
-    let mut cluster = led_by_store_1();
+    let mut cluster = Cluster::upgraded(Cluster::new);
     cluster.crash(3, None);
     cluster.put(1, 1, "k", "1");
     cluster.live(2 * REPORT_TICKS);
@@ -184,12 +172,12 @@ fn time_of_a_slow_snapshot_transfer_does_not_count() {
 
 #[test]
 fn removed_peer_whose_former_members_are_gone_learns_of_its_removal_from_pd() {
-    let mut cluster = led_by_store_1();
-    let before_removal = cluster.store(1).peer(1).unwrap().region().clone();
+    let mut cluster = Cluster::upgraded(Cluster::new);
+    let before_removal = cluster.peer(1, 1).region().clone();
     cluster.crash(3, None);
     cluster.administer(1, 1, remove_peer(13, 3));
     cluster.live(3);
-    let after_removal = cluster.store(1).peer(1).unwrap().region().clone();
+    let after_removal = cluster.peer(1, 1).region().clone();
 
     cluster.crash(1, None);
     cluster.crash(2, None);

@@ -37,10 +37,9 @@ const UNSUPPORTED: [(&str, Change); 5] = [
 
 /// Store 1 leads and writes `k`, but store 2 receives that entry with `change`.
 fn commit_changed_entry(mut cluster: Cluster, change: Change) -> (Cluster, u64) {
-    cluster.store(1).wake(1).unwrap().campaign();
-    cluster.run(1);
+    cluster.campaign(1);
     cluster.live(5);
-    let (applied, _) = cluster.store(2).peer(1).unwrap().applied();
+    let (applied, _) = cluster.peer(2, 1).applied();
     cluster.put(1, 1, "k", "1");
     for packet in &mut cluster.wire {
         if let Packet::Message(message) = packet
@@ -98,11 +97,10 @@ fn leader_does_not_propose_what_replicas_cannot_apply() {
         request
     };
     for request in [ingest, in_cf("blob"), in_cf("raft")] {
-        let span = cluster.store(1).peer(1).unwrap().log_span();
-        let context = cluster.request_context(1, 1);
-        let outcome = cluster.write(1, 1, context, vec![request]);
+        let span = cluster.peer(1, 1).log_span();
+        let outcome = cluster.submit(1, 1, request);
         cluster.live(1);
         assert!(matches!(*outcome.lock(), Outcome::Rejected(_)));
-        assert_eq!(cluster.store(1).peer(1).unwrap().log_span(), span);
+        assert_eq!(cluster.peer(1, 1).log_span(), span);
     }
 }

@@ -23,9 +23,7 @@ fn write_and_compact(cluster: &mut Cluster, value: &str) {
         cluster.settle();
     }
 
-    let now = cluster.now();
-    cluster.store(1).propose_compactions(now);
-    cluster.run(1);
+    cluster.propose_compactions(1);
     cluster.settle();
 }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use data_files::DataFiles;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine, Peekable, WriteOptions};
+use kvproto_messages::eraftpb::MessageType;
 use kvproto_messages::metapb::{Peer, Region};
 use kvproto_messages::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
@@ -33,6 +34,9 @@ use workers::Workers;
 
 /// The recorded events, one per line.
 pub(crate) type Transcript = Arc<Mutex<Vec<String>>>;
+
+/// A constructor of a cluster, such as [`Cluster::new`].
+pub(crate) type Start = fn(u64, u64, Config, u64) -> Cluster;
 
 pub(crate) struct Node {
     pub(crate) engine: MemEngine,
@@ -169,19 +173,58 @@ impl Cluster {
         }
     }
 
-    /// Elects the peer of region 1 on a store.
-    pub(crate) fn elect(&mut self, store_id: u64) {
+    /// Creates three stores with the default configuration, and elects store 1.
+    pub(crate) fn led_by_store_1() -> Self {
+        let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+        cluster.elect(1);
+        cluster
+    }
+
+    /// Like [`Cluster::led_by_store_1`], with all features on.
+    pub(crate) fn upgraded(start: Start) -> Self {
+        let mut cluster = start(3, 3, Config::default(), 1);
+        cluster.finish_upgrade();
+        cluster.elect(1);
+        cluster
+    }
+
+    /// Makes the peer of region 1 on a store campaign. Its messages stay on the wire.
+    pub(crate) fn campaign(&mut self, store_id: u64) {
         self.store(store_id).wake(1).unwrap().campaign();
         self.run(store_id);
+    }
+
+    /// Elects the peer of region 1 on a store.
+    pub(crate) fn elect(&mut self, store_id: u64) {
+        self.campaign(store_id);
         self.live(3);
         assert_eq!(self.leader(1), Some(store_id));
     }
 
-    /// Compacts the logs of the regions that a store leads, on all running stores.
-    pub(crate) fn compact(&mut self, store_id: u64) {
+    /// Makes the leader of region 1 on a store begin a transfer. Its messages stay on the wire.
+    pub(crate) fn transfer_leader(&mut self, store_id: u64, transferee_id: u64) {
+        let leader = self.store(store_id).wake(1).unwrap();
+        leader.transfer_leader(transferee_id).unwrap();
+        self.run(store_id);
+    }
+
+    /// Passes a message to a store, and runs it.
+    pub(crate) fn receive(&mut self, store_id: u64, message: RaftMessage) {
+        let now = self.now();
+        self.store(store_id).receive(message, now).unwrap();
+        self.run(store_id);
+    }
+
+    /// Proposes log compactions for the regions that a store leads.
+    pub(crate) fn propose_compactions(&mut self, store_id: u64) {
         let now = self.now();
         self.store(store_id).propose_compactions(now);
         self.run(store_id);
+    }
+
+    /// Compacts the logs of the regions that a store leads, on all running stores.
+    pub(crate) fn compact(&mut self, store_id: u64) {
+        self.propose_compactions(store_id);
         self.settle();
         for store in self.nodes.values_mut().filter_map(|it| it.store.as_mut()) {
             store.remove_compacted().unwrap();
@@ -280,6 +323,16 @@ impl Cluster {
     pub(crate) fn store(&mut self, store_id: u64) -> &mut Store<MemEngine, MemoryLog> {
         let node = self.nodes.get_mut(&store_id).unwrap();
         node.store.as_mut().expect("the store is stopped")
+    }
+
+    /// Returns the peer of a region on a running store, which must have one.
+    #[track_caller]
+    pub(crate) fn peer(&self, store_id: u64, region_id: u64) -> &raftstore::Peer<MemoryLog> {
+        let store = self.nodes[&store_id].store.as_ref();
+        store
+            .expect("the store is stopped")
+            .peer(region_id)
+            .unwrap()
     }
 
     pub(crate) fn is_running(&self, store_id: u64) -> bool {
@@ -514,6 +567,33 @@ pub(crate) fn peer(id: u64, store_id: u64) -> Peer {
     peer.set_id(id);
     peer.set_store_id(store_id);
     peer
+}
+
+/// Returns a message between two peers of region 1, in the region's first epoch. The last digit of
+/// a peer id is its store.
+pub(crate) fn raft_message(kind: MessageType, from: u64, to: u64, term: u64) -> RaftMessage {
+    let mut message = RaftMessage::default();
+    message.set_region_id(1);
+    message.mut_region_epoch().set_version(1);
+    message.mut_region_epoch().set_conf_ver(1);
+    message.set_from_peer(peer(from, from % 10));
+    message.set_to_peer(peer(to, to % 10));
+
+    let inner = message.mut_message();
+    inner.set_msg_type(kind);
+    inner.from = from;
+    inner.to = to;
+    inner.term = term;
+    message
+}
+
+/// Returns a configuration under which a follower needs a snapshot after a few writes.
+pub(crate) fn short_log() -> Config {
+    Config {
+        log_min_removed: 1,
+        log_max_entries: 4,
+        ..Config::default()
+    }
 }
 
 /// Returns `false` for events that only repeat other lines.

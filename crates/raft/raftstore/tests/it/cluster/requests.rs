@@ -60,6 +60,17 @@ impl Cluster {
         outcome
     }
 
+    /// Like [`Cluster::write`], for one request with the store's current context.
+    pub(crate) fn submit(
+        &mut self,
+        store_id: u64,
+        region_id: u64,
+        request: Request,
+    ) -> Arc<Mutex<Outcome>> {
+        let context = self.request_context(store_id, region_id);
+        self.write(store_id, region_id, context, vec![request])
+    }
+
     pub(crate) fn put(
         &mut self,
         store_id: u64,
@@ -67,8 +78,7 @@ impl Cluster {
         key: &str,
         value: &str,
     ) -> Arc<Mutex<Outcome>> {
-        let context = self.request_context(store_id, region_id);
-        let outcome = self.write(store_id, region_id, context, vec![put(key, value)]);
+        let outcome = self.submit(store_id, region_id, put(key, value));
         self.run(store_id);
         outcome
     }
@@ -202,9 +212,25 @@ pub(crate) fn conf_change(mut changes: Vec<ChangePeerRequest>) -> AdminRequest {
     request
 }
 
-pub(crate) fn remove_peer(peer_id: u64, store_id: u64) -> AdminRequest {
+pub(crate) fn change_request(
+    kind: ConfChangeType,
+    peer_id: u64,
+    store_id: u64,
+) -> ChangePeerRequest {
     let mut change = ChangePeerRequest::default();
-    change.set_change_type(ConfChangeType::RemoveNode);
+    change.set_change_type(kind);
     change.set_peer(super::peer(peer_id, store_id));
-    conf_change(vec![change])
+    change
+}
+
+pub(crate) fn change_peer(kind: ConfChangeType, peer_id: u64, store_id: u64) -> AdminRequest {
+    conf_change(vec![change_request(kind, peer_id, store_id)])
+}
+
+pub(crate) fn add_learner(peer_id: u64, store_id: u64) -> AdminRequest {
+    change_peer(ConfChangeType::AddLearnerNode, peer_id, store_id)
+}
+
+pub(crate) fn remove_peer(peer_id: u64, store_id: u64) -> AdminRequest {
+    change_peer(ConfChangeType::RemoveNode, peer_id, store_id)
 }

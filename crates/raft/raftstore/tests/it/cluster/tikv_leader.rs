@@ -21,7 +21,7 @@ impl Cluster {
 
     /// Appends a committed admin command to the log of a peer of region 1.
     pub(crate) fn append(&mut self, from: u64, to: u64, request: AdminRequest, term: u64) {
-        let receiver = self.store(to).peer(1).unwrap();
+        let receiver = self.peer(to, 1);
         let mut command = RaftCmdRequest::default();
         let header = command.mut_header();
         header.set_region_id(1);
@@ -46,7 +46,7 @@ impl Cluster {
         assert!(!self.is_running(from), "store {from} must be stopped");
         message.from = 10 + from;
         message.to = 10 + to;
-        let region = self.store(to).peer(1).unwrap().region().clone();
+        let region = self.peer(to, 1).region().clone();
         let mut wrapped = RaftMessage::default();
         wrapped.set_region_id(1);
         wrapped.set_from_peer(peer(10 + from, from));
