@@ -12,6 +12,7 @@ use kvproto::tikvpb::TikvClient;
 use online_config::ReadableDuration;
 use server::Node;
 use server::config::Config;
+use test_tools::requests;
 
 /// Returns a configuration in which the OS chooses all ports.
 pub(crate) fn config(data_dir: &Path) -> Config {
@@ -50,11 +51,20 @@ pub(crate) fn context(node: &Node) -> Context {
     context
 }
 
+pub(crate) fn put_request(context: Context, key: &[u8], value: &[u8]) -> RawPutRequest {
+    let mut request = requests::raw_put(key, value);
+    request.set_context(context);
+    request
+}
+
+pub(crate) fn get_request(context: Context, key: &[u8]) -> RawGetRequest {
+    let mut request = requests::raw_get(key);
+    request.set_context(context);
+    request
+}
+
 pub(crate) fn put(node: &Node, key: &[u8], value: &[u8]) {
-    let mut request = RawPutRequest::default();
-    request.set_context(context(node));
-    request.set_key(key.to_vec());
-    request.set_value(value.to_vec());
+    let request = put_request(context(node), key, value);
     let response = client(node).raw_put(&request).unwrap();
     assert!(
         response.get_error().is_empty() && !response.has_region_error(),
@@ -63,9 +73,7 @@ pub(crate) fn put(node: &Node, key: &[u8], value: &[u8]) {
 }
 
 pub(crate) fn get(node: &Node, key: &[u8]) -> Option<Vec<u8>> {
-    let mut request = RawGetRequest::default();
-    request.set_context(context(node));
-    request.set_key(key.to_vec());
+    let request = get_request(context(node), key);
     let mut response = client(node).raw_get(&request).unwrap();
     assert!(
         response.get_error().is_empty() && !response.has_region_error(),

@@ -9,12 +9,11 @@ use futures::executor::block_on;
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{ChannelBuilder, Environment, RpcStatusCode};
 use kvproto::healthpb::{HealthCheckRequest, HealthClient};
-use kvproto::kvrpcpb::RawPutRequest;
 use online_config::{ReadableDuration, ReadableSize};
 use server::NodeBuilder;
 use test_tools::tier::time_limit;
 
-use crate::fixture::{client, config, context, get, put, stop};
+use crate::fixture::{client, config, context, get, put, put_request, stop};
 
 #[test]
 fn a_connection_has_no_more_streams_than_allowed() {
@@ -79,10 +78,7 @@ fn oversized_message_is_rejected_and_the_next_is_served() {
     config.storage.storage.max_write_size = ReadableSize::mb(1);
     config.server.max_grpc_recv_msg_len = ReadableSize::mb(2);
     let node = NodeBuilder::new(config).start().unwrap();
-    let mut request = RawPutRequest::default();
-    request.set_context(context(&node));
-    request.set_key(b"k".to_vec());
-    request.set_value(vec![0; 3 << 20]);
+    let mut request = put_request(context(&node), b"k", &vec![0; 3 << 20]);
     let client = client(&node);
     match client.raw_put(&request) {
         Err(grpcio::Error::RpcFailure(status)) => {

@@ -8,15 +8,16 @@ use grpcio::{ChannelBuilder, Environment, RpcStatusCode};
 use kvproto::healthpb::{
     HealthCheckRequest, HealthCheckResponse_ServingStatus as Status, HealthClient,
 };
-use kvproto::kvrpcpb::{GetLockWaitInfoRequest, Op, PessimisticLockRequest, RawGetRequest};
+use kvproto::kvrpcpb::{GetLockWaitInfoRequest, PessimisticLockRequest};
 use online_config::ReadableDuration;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
 use server::Node;
+use test_tools::requests;
 use txn_types::TimeStamp;
 
-use crate::fixture::{client, config, context, http_get, start, stop};
+use crate::fixture::{client, config, context, get_request, http_get, start, stop};
 use crate::replicated::retried;
 
 /// How long a request waits for a lock, and so delays the shutdown. The test needs two store
@@ -24,16 +25,10 @@ use crate::replicated::retried;
 const LOCK_WAIT_SECS: u64 = 10;
 
 fn lock_request(node: &Node, start_ts: TimeStamp) -> PessimisticLockRequest {
-    let mut request = PessimisticLockRequest::default();
+    let start_ts = start_ts.into_inner();
+    let mut request = requests::pessimistic_lock(["k"], start_ts, start_ts);
     request.set_context(context(node));
-    request.set_primary_lock(b"k".to_vec());
-    request.set_start_version(start_ts.into_inner());
-    request.set_for_update_ts(start_ts.into_inner());
     request.set_lock_ttl(60_000);
-
-    let mutation = request.mut_mutations().push_default();
-    mutation.set_op(Op::PessimisticLock);
-    mutation.set_key(b"k".to_vec());
     request
 }
 
@@ -58,13 +53,11 @@ fn store_without_regions_is_ready_and_rejects_requests() {
     let page = format!("/region/{region_id}");
     let (line, _) = http_get(node.addrs().status.unwrap(), &page);
     assert!(line.contains("404"), "{line}");
-    let mut request = RawGetRequest::default();
-    request.set_context(context(&first));
+    let mut request = get_request(context(&first), b"k");
     request
         .mut_context()
         .mut_peer()
         .set_store_id(node.identity().store_id);
-    request.set_key(b"k".to_vec());
     let response = client(&node).raw_get(&request).unwrap();
     let missing = response.get_region_error().get_region_not_found();
     assert_eq!(missing.get_region_id(), region_id);
@@ -108,9 +101,7 @@ fn shutdown_rejects_clients_first_and_closes_the_port_last() {
         !waits.unwrap().get_entries().is_empty()
     });
 
-    let mut request = RawGetRequest::default();
-    request.set_context(context(&node));
-    request.set_key(b"k".to_vec());
+    let request = get_request(context(&node), b"k");
 
     let is_busy = || block_on(pd.get_store(store_id)).unwrap().1.get_is_busy();
     assert!(!is_busy());

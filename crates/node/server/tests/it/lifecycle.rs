@@ -19,7 +19,7 @@ use rustix::net::sockopt::set_socket_reuseaddr;
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, listen, socket};
 use server::{Error, Node, NodeBuilder};
 
-use crate::fixture::{client, config, context, get, http_get, put, start, stop};
+use crate::fixture::{client, config, context, get, get_request, http_get, put, start, stop};
 
 #[test]
 fn a_restart_keeps_data_and_ids() {
@@ -202,12 +202,9 @@ fn health_and_readiness_follow_the_node() {
 fn request_for_another_cluster_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
-    let mut request = kvproto::kvrpcpb::RawGetRequest::default();
     let mut context = context(&node);
     context.set_cluster_id(context.get_cluster_id() + 1);
-    request.set_context(context);
-    request.set_key(b"k".to_vec());
-    match client(&node).raw_get(&request) {
+    match client(&node).raw_get(&get_request(context, b"k")) {
         Err(grpcio::Error::RpcFailure(status)) => {
             assert_eq!(status.code(), grpcio::RpcStatusCode::INVALID_ARGUMENT);
         }

@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use grpcio::{ChannelBuilder, Environment};
-use kvproto::kvrpcpb::{GetRequest, RawScanRequest};
+use kvproto::kvrpcpb::RawScanRequest;
 use kvproto::tikvpb::TikvClient;
 use runtime::Runtime;
 use server::Node;
+use test_tools::requests;
 use txn_types::TimeStamp;
 
 use crate::fixture::{client, context, put, start, stop};
@@ -60,11 +61,9 @@ fn tso_jump_fails_no_read() {
     let runtime = Runtime::system("test", 1).unwrap();
     let millis = runtime.clock.unix_millis();
     let get = |ahead_secs: u64| {
-        let mut request = GetRequest::default();
-        request.set_context(context(&node));
-        request.set_key(b"k".to_vec());
         let ts = TimeStamp::compose(millis + ahead_secs * 1000, 0);
-        request.set_version(ts.into_inner());
+        let mut request = requests::get("k", ts.into_inner());
+        request.set_context(context(&node));
         client(&node).kv_get(&request).unwrap()
     };
     let rejected = get(600);

@@ -16,7 +16,7 @@ use futures::future::{join_all, join3};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, ChannelBuilder, Environment, RpcStatusCode, WriteFlags};
 use kvproto::deadlock::{DeadlockClient, DeadlockRequest};
-use kvproto::kvrpcpb::{Context, RawGetRequest, RawPutRequest, SplitRegionRequest};
+use kvproto::kvrpcpb::{Context, RawGetRequest, SplitRegionRequest};
 use kvproto::metapb::{self, PeerRole};
 use kvproto::tikvpb::BatchCommandsRequest;
 use online_config::{ReadableDuration, ReadableSize};
@@ -28,7 +28,9 @@ use server::{Node, NodeBuilder};
 use tempfile::TempDir;
 use test_tools::tier::time_limit;
 
-use crate::fixture::{client, config, context, get, http_get, http_request, put, stop};
+use crate::fixture::{
+    client, config, context, get, get_request, http_get, http_request, put, put_request, stop,
+};
 
 /// How long a test waits for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -78,10 +80,7 @@ fn store_rejects_writes_after_pd_has_removed_it() {
     let (status_line, body) = http_request(pd_address.parse().unwrap(), "DELETE", &path);
     assert!(status_line.contains("200"), "{status_line}: {body}");
 
-    let mut request = RawPutRequest::default();
-    request.set_context(context(&node));
-    request.set_key(b"k".to_vec());
-    request.set_value(b"after".to_vec());
+    let request = put_request(context(&node), b"k", b"after");
 
     // The store learns of its removal from the response to its next heartbeat.
     retried(&runtime, "the removed store still accepts writes", || {
@@ -225,10 +224,7 @@ impl Cluster {
             let Some((node, context)) = self.leader_route() else {
                 return false;
             };
-            let mut request = RawPutRequest::default();
-            request.set_context(context);
-            request.set_key(key.to_vec());
-            request.set_value(value.to_vec());
+            let request = put_request(context, key, value);
             let response = client(node).raw_put(&request);
             response.is_ok_and(|response| {
                 !response.has_region_error() && response.get_error().is_empty()
@@ -242,9 +238,7 @@ impl Cluster {
             let Some((node, context)) = self.leader_route() else {
                 return false;
             };
-            let mut request = RawGetRequest::default();
-            request.set_context(context);
-            request.set_key(key.to_vec());
+            let request = get_request(context, key);
             let response = client(node).raw_get(&request);
             let response = response
                 .ok()
@@ -342,9 +336,7 @@ fn node_starts_before_its_region_has_a_leader() {
     cluster.nodes.drain(..).flatten().for_each(stop);
 
     let first = start(dirs[0].path());
-    let mut request = RawGetRequest::default();
-    request.set_context(context(&first));
-    request.set_key(b"k".to_vec());
+    let request = get_request(context(&first), b"k");
     let response = client(&first).raw_get(&request).unwrap();
     assert!(response.has_region_error(), "{response:?}");
 
@@ -396,10 +388,7 @@ fn admitted_write_is_replicated_during_the_shutdown() {
     };
     let index_before = last_index();
 
-    let mut request = RawPutRequest::default();
-    request.set_context(context.clone());
-    request.set_key(b"k".to_vec());
-    request.set_value(b"admitted".to_vec());
+    let request = put_request(context.clone(), b"k", b"admitted");
 
     let client = client(&leader);
     let write = client.raw_put_async(&request).unwrap();
@@ -439,13 +428,7 @@ fn writes_in_flight_fail_as_unavailable_when_the_quorum_is_lost() {
     cluster.put(b"k", b"together");
     let (leader, context) = cluster.leader_route().unwrap();
     let (store_id, client) = (leader.identity().store_id, client(leader));
-    let request = |key: &[u8]| {
-        let mut request = RawPutRequest::default();
-        request.set_context(context.clone());
-        request.set_key(key.to_vec());
-        request.set_value(b"v".to_vec());
-        request
-    };
+    let request = |key: &[u8]| put_request(context.clone(), key, b"v");
     let long_timeout = || CallOption::default().timeout(time_limit(TIMEOUT));
     let unary = async {
         loop {
