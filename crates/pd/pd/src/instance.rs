@@ -221,14 +221,15 @@ impl PdInstance {
     /// Returns `location-labels`: the label keys that describe a store's location. The list is
     /// empty while the stored settings do not parse, so that no location is preferred.
     pub fn location_labels(&self) -> Vec<String> {
-        let shared = &self.service.shared;
-        let settings =
-            |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
-        shared
-            .cluster
-            .read(settings)
+        self.placement_settings()
             .map(|settings| settings.location_labels)
             .unwrap_or_default()
+    }
+
+    fn placement_settings(&self) -> pd_scheduler::Result<placement::Settings> {
+        let shared = &self.service.shared;
+        let read = |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
+        shared.cluster.read(read)
     }
 
     /// Returns the leader priorities that operators have set, by member id. There are none while
@@ -284,12 +285,7 @@ impl PdInstance {
     /// Returns `max-store-down-time`: how long a store may be down before its replicas are
     /// replaced. The time is unlimited while the stored settings do not parse.
     pub fn max_store_down_time(&self) -> Duration {
-        let shared = &self.service.shared;
-        let settings =
-            |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
-        shared
-            .cluster
-            .read(settings)
+        self.placement_settings()
             .map_or(Duration::MAX, |settings| settings.max_store_down_time)
     }
 
@@ -386,19 +382,11 @@ mod tests {
     use std::time::Duration;
 
     use engine_mem::MemEngine;
-    use kvproto::metapb::Peer;
     use runtime::Stepper;
     use serde_json::json;
 
     use super::*;
-
-    fn store(id: u64) -> Store {
-        let mut store = Store::default();
-        store.set_id(id);
-        store.set_address(format!("store-{id}:1"));
-        store.set_version("8.5.5".to_owned());
-        store
-    }
+    use crate::fixture::{first_region, start_pd, store};
 
     fn heartbeat(region: &Region) -> RegionHeartbeatRequest {
         let mut report = RegionHeartbeatRequest::default();
@@ -412,20 +400,9 @@ mod tests {
     #[test]
     fn instance_places_replicas_and_recovers_after_a_crash() {
         let stepper = Stepper::new(1);
-        let (runtime, engine) = (stepper.runtime(), MemEngine::new());
-        let config = PdConfig {
-            separate_keyspaces: false,
-            ..PdConfig::default()
-        };
-        let instance = PdInstance::start(&config, engine.clone(), &runtime).unwrap();
-        let mut region = Region::default();
-        region.set_id(2);
-        region.mut_region_epoch().set_conf_ver(1);
-        region.mut_region_epoch().set_version(1);
-        let mut peer = Peer::default();
-        peer.set_id(3);
-        peer.set_store_id(1);
-        region.mut_peers().push(peer);
+        let engine = MemEngine::new();
+        let instance = start_pd(&stepper, engine.clone());
+        let region = first_region(2, 3, 1);
         let last = stepper.block_on(async {
             instance.bootstrap(store(1), region.clone()).await.unwrap();
             instance.register_store(store(4)).await.unwrap();
@@ -447,7 +424,7 @@ mod tests {
         });
         let engine = engine.crash();
         drop(instance);
-        let instance = PdInstance::start(&config, engine, &runtime).unwrap();
+        let instance = start_pd(&stepper, engine);
         stepper.advance(Duration::from_secs(1));
         stepper.block_on(async {
             assert!(instance.timestamp().await.unwrap() > last);

@@ -4,6 +4,8 @@
 mod access_control;
 mod config;
 mod connection_slots;
+#[cfg(test)]
+mod fixture;
 mod frontend;
 mod health;
 mod http;

@@ -1,8 +1,9 @@
 //! Markers that a restore sets while it works on a cluster. They are stored in the etcd store,
 //! under the same keys as in upstream PD. No IO.
 
-use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use pd_etcd::{EtcdChange, EtcdResult, EtcdState};
+use pd_core::change::Change;
+use pd_core::etcd_writes;
+use pd_etcd::{EtcdResult, EtcdState};
 
 /// A kind of restore that is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,21 +28,12 @@ impl Marker {
     }
 
     /// Plans setting the marker. Idempotent.
-    pub(crate) fn plan_set(self, etcd: &EtcdState, cluster_id: u64) -> EtcdResult<Vec<EtcdChange>> {
-        let mut put = PutRequest::default();
-        put.set_key(self.key(cluster_id));
-        put.set_value(b"1".to_vec());
-        etcd.plan_put(&put).map(|(changes, _)| changes)
+    pub(crate) fn plan_set(self, etcd: &EtcdState, cluster_id: u64) -> EtcdResult<Vec<Change>> {
+        etcd_writes::plan_put(etcd, self.key(cluster_id), "1")
     }
 
     /// Plans removing the marker, if it is set.
-    pub(crate) fn plan_clear(
-        self,
-        etcd: &EtcdState,
-        cluster_id: u64,
-    ) -> EtcdResult<Vec<EtcdChange>> {
-        let mut delete = DeleteRangeRequest::default();
-        delete.set_key(self.key(cluster_id));
-        etcd.plan_delete_range(&delete).map(|(changes, _)| changes)
+    pub(crate) fn plan_clear(self, etcd: &EtcdState, cluster_id: u64) -> EtcdResult<Vec<Change>> {
+        etcd_writes::plan_delete(etcd, self.key(cluster_id))
     }
 }

@@ -5,6 +5,7 @@ pub mod change;
 mod clock_lag;
 mod cluster;
 pub mod etcd_maintenance;
+pub mod etcd_writes;
 pub mod gc;
 mod ids;
 pub mod keyspaces;

@@ -5,13 +5,13 @@
 //! stores are stored next to the groups; the controllers read them first and cannot work without
 //! them. Both are written at startup if they are missing.
 
-use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use kvproto::resource_manager::{GroupMode, ResourceGroup};
-use pd_etcd::{Error, EtcdChange, EtcdState, Result};
+use pd_etcd::{Error, EtcdState, Result, requests};
 use protobuf::Message as _;
 use serde_json::{Value, json};
 
 use crate::change::Change;
+use crate::etcd_writes;
 use crate::gc::NULL_KEYSPACE;
 
 /// The group of requests that name none.
@@ -57,7 +57,8 @@ pub fn plan_defaults(etcd: &EtcdState) -> Result<Vec<Change>> {
     let group = default_group(NULL_KEYSPACE).write_to_bytes();
     let group = group.map_err(|error| Error::InvalidValue(error.to_string()))?;
     let state = json!({ "r_u": { "initialized": false } });
-    let mut request = TxnRequest::default();
+
+    let mut puts = Vec::new();
     for (key, value) in [
         (
             CONTROLLER.as_bytes().to_vec(),
@@ -70,15 +71,10 @@ pub fn plan_defaults(etcd: &EtcdState) -> Result<Vec<Change>> {
         ),
     ] {
         if etcd.get(&key).is_none() {
-            let mut put = PutRequest::default();
-            put.set_key(key);
-            put.set_value(value);
-            let mut operation = RequestOp::default();
-            operation.set_request_put(put);
-            request.mut_success().push(operation);
+            puts.push(requests::put_op(requests::put(key, value)));
         }
     }
-    Ok(wrapped(etcd.plan_txn(&request)?.0))
+    Ok(etcd_writes::plan_txn(etcd, puts)?)
 }
 
 /// Whether a put creates or updates a group.
@@ -92,13 +88,8 @@ pub enum Put {
 
 /// Returns the groups of a keyspace, ordered by name.
 pub fn list(etcd: &EtcdState, keyspace_id: u32) -> Result<Vec<ResourceGroup>> {
-    let mut range = RangeRequest::default();
-    let prefix = prefix_of(keyspace_id);
-    range.set_key(prefix.clone().into_bytes());
-    // '0' follows '/'.
-    let mut end = prefix.trim_end_matches('/').as_bytes().to_vec();
-    end.push(b'0');
-    range.set_range_end(end);
+    let range = requests::below(&prefix_of(keyspace_id));
+
     let mut groups = Vec::new();
     for kv in etcd.range(&range)?.get_kvs() {
         groups.push(parse(kv.get_key(), kv.get_value())?);
@@ -142,10 +133,9 @@ pub fn plan_put(
     let value = group
         .write_to_bytes()
         .map_err(|error| Error::InvalidValue(error.to_string()))?;
-    let mut request = PutRequest::default();
-    request.set_key(key_of(keyspace_id, &name));
-    request.set_value(value);
-    Ok(wrapped(etcd.plan_put(&request)?.0))
+
+    let key = key_of(keyspace_id, &name);
+    Ok(etcd_writes::plan_put(etcd, key, value)?)
 }
 
 /// Plans deleting a group.
@@ -155,13 +145,7 @@ pub fn plan_delete(etcd: &EtcdState, keyspace_id: u32, name: &str) -> Result<Vec
         return Err(Error::Refused(text));
     }
     get(etcd, keyspace_id, name)?;
-    let mut request = DeleteRangeRequest::default();
-    request.set_key(key_of(keyspace_id, name));
-    Ok(wrapped(etcd.plan_delete_range(&request)?.0))
-}
-
-fn wrapped(changes: Vec<EtcdChange>) -> Vec<Change> {
-    changes.into_iter().map(Change::Etcd).collect()
+    Ok(etcd_writes::plan_delete(etcd, key_of(keyspace_id, name))?)
 }
 
 fn default_group(keyspace_id: u32) -> ResourceGroup {
@@ -295,11 +279,8 @@ mod tests {
     #[test]
     fn defaults_are_stored_once_and_never_overwrite_settings() {
         let mut etcd = EtcdState::default();
-        let mut request = PutRequest::default();
-        request.set_key(b"resource_group/controller".to_vec());
-        request.set_value(b"{}".to_vec());
-        let changes = etcd.plan_put(&request).unwrap().0;
-        apply(&mut etcd, wrapped(changes));
+        let changes = etcd_writes::plan_put(&etcd, "resource_group/controller", "{}");
+        apply(&mut etcd, changes.unwrap());
         let changes = plan_defaults(&etcd).unwrap();
         assert_eq!(changes.len(), 2);
         apply(&mut etcd, changes);
@@ -329,11 +310,8 @@ mod tests {
     #[test]
     fn junk_under_its_keys_is_named() {
         let mut etcd = EtcdState::default();
-        let mut request = PutRequest::default();
-        request.set_key(b"resource_group/settings/a".to_vec());
-        request.set_value(vec![0xff]);
-        let changes = etcd.plan_put(&request).unwrap().0;
-        apply(&mut etcd, wrapped(changes));
+        let changes = etcd_writes::plan_put(&etcd, "resource_group/settings/a", [0xff]);
+        apply(&mut etcd, changes.unwrap());
         let text = get(&etcd, NULL_KEYSPACE, "a").unwrap_err().to_string();
         assert!(
             text.contains("settings/a is not a resource group"),

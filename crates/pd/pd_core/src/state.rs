@@ -390,8 +390,10 @@ impl PdState {
                 .count()
         };
         self.check_regions_loaded()?;
-        let (others, needed) = (others.count(), self.regions_on(store_id));
-        match needed.map(voters).max() {
+
+        let others = others.count();
+        let voters_max = self.regions_on(store_id).map(voters).max();
+        match voters_max {
             Some(needed) if others >= needed => self.stores.plan_leave(store_id),
             Some(needed) if others > 0 => Err(Error::Refused(format!(
                 "store {store_id} cannot be removed: its regions need {needed} other stores, and {others} are up"

@@ -260,7 +260,7 @@ impl Stores {
     pub fn plan_fail(&self, store_id: u64) -> Change {
         let mut store = self
             .get(store_id)
-            .map(|it| it.store.clone())
+            .map(|info| info.store.clone())
             .unwrap_or_default();
         store.set_id(store_id);
         store.set_state(StoreState::Tombstone);
@@ -279,7 +279,7 @@ impl Stores {
             store.set_node_state(NodeState::Removed);
             Change::StorePut(Box::new(store))
         };
-        let listed = stores.filter(|it| is_removed(it) && !is_purged(it));
+        let listed = stores.filter(|store| is_removed(store) && !is_purged(store));
         listed.map(purge).collect()
     }
 
@@ -379,7 +379,7 @@ impl Stores {
     /// Returns the store with this id, or fails if there is none.
     pub fn find(&self, store_id: u64) -> Result<&StoreInfo> {
         let missing = || Error::EntryNotFound(format!("store {store_id} not found"));
-        let found = self.get(store_id).filter(|it| !is_purged(&it.store));
+        let found = self.get(store_id).filter(|info| !is_purged(&info.store));
         found.ok_or_else(missing)
     }
 
@@ -444,4 +444,4 @@ fn merged_labels(mut labels: Vec<StoreLabel>, more: Vec<StoreLabel>) -> Vec<Stor
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

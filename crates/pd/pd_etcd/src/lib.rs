@@ -9,6 +9,7 @@ mod key_range;
 mod lease;
 pub mod meta_store;
 mod range;
+pub mod requests;
 mod store;
 mod txn;
 

@@ -19,7 +19,6 @@ use futures::future::select;
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::Environment;
 use kvproto::brpb::{StreamBackupError, StreamBackupTaskInfo};
-use kvproto::etcdserverpb::{PutRequest, RangeRequest};
 use kvproto::kvrpcpb::Op;
 use kvproto::logbackuppb::{LogBackupClient, SubscribeFlushEventRequest};
 use kvproto::mvccpb::KeyValue;
@@ -28,7 +27,8 @@ use pd_core::change::Change;
 use pd_core::gc::{Moment, NULL_KEYSPACE, Place};
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
-use pd_core::{Cluster, Oracle};
+use pd_core::{Cluster, Oracle, etcd_writes};
+use pd_etcd::requests;
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, Runtime, Shutdown};
 use security::Security;
@@ -66,11 +66,7 @@ pub struct LogTask {
 }
 
 fn scan(state: &PdState, keys: KeyRange) -> Vec<KeyValue> {
-    let mut request = RangeRequest::default();
-    request.set_key(keys.start);
-    request.set_range_end(keys.end);
-
-    let response = state.etcd().range(&request);
+    let response = state.etcd().range(&requests::range(keys.start, keys.end));
     response
         .map(|response| response.kvs.into_vec())
         .unwrap_or_default()
@@ -296,10 +292,8 @@ impl LogAdvancer {
                 return Ok((Vec::new(), ()));
             }
 
-            let mut put = PutRequest::default();
-            put.set_key(task.name.global_checkpoint());
-            put.set_value(log_task::encode_checkpoint(checkpoint));
-            let (puts, _) = state.etcd().plan_put(&put)?;
+            let value = log_task::encode_checkpoint(checkpoint);
+            let puts = etcd_writes::plan_put(state.etcd(), task.name.global_checkpoint(), value)?;
 
             // If GC has passed the checkpoint, the stores find that out and pause the task.
             let ts = checkpoint.prev().into_inner();
@@ -310,7 +304,7 @@ impl LogAdvancer {
                     .plan_set_barrier(Place::Global, ADVANCER_BARRIER, ts, ttl, now);
             let mut changes = barrier.map(|(changes, _)| changes).unwrap_or_default();
 
-            changes.extend(puts.into_iter().map(Change::Etcd));
+            changes.extend(puts);
             Ok((changes, ()))
         };
         self.cluster.mutate(plan).await
@@ -409,12 +403,9 @@ fn plan_loss_of_base(state: &PdState) -> pd_etcd::Result<Vec<Change>> {
         return Ok(Vec::new());
     }
 
-    let mut put = PutRequest::default();
-    put.set_key(task.name.latest_base());
-    put.set_value(log_task::encode_checkpoint(TimeStamp::zero()));
-
-    let (puts, _) = state.etcd().plan_put(&put)?;
-    Ok(puts.into_iter().map(Change::Etcd).collect())
+    let key = task.name.latest_base();
+    let no_base = log_task::encode_checkpoint(TimeStamp::zero());
+    Ok(etcd_writes::plan_put(state.etcd(), key, no_base)?)
 }
 
 /// Deletes the barriers of removed stores, and of those that were down when the task was stopped.

@@ -6,6 +6,7 @@ use grpcio::{RpcContext, RpcStatus};
 use kvproto::etcdserverpb::{self as etcd, RequestOp_oneof_request as Operation};
 use kvproto::meta_storagepb as meta;
 use pd_core::state::PdState;
+use pd_etcd::requests;
 use security::{Caller, Rejection};
 use txn_types::KeyRange;
 
@@ -100,9 +101,7 @@ impl EtcdClaims for etcd::TxnRequest {
 fn check_backup_time(state: &PdState, key: &[u8], value_bytes: usize) -> Result<(), Denial> {
     let keys = KeyRange::with_prefix(BACKUP_TIMES_PREFIX);
 
-    let mut request = etcd::RangeRequest::default();
-    request.set_key(keys.start);
-    request.set_range_end(keys.end);
+    let mut request = requests::range(keys.start, keys.end);
     request.set_count_only(true);
     let count = state.etcd().range(&request).map_or(0, |found| found.count);
 

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get};
 use pd_core::Reset;
-use pd_core::change::Change;
 use pd_core::state::PdState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -69,18 +68,12 @@ async fn marked(http: &Http, marker: Marker) -> HttpResult<Json<Value>> {
 }
 
 async fn mark(http: &Http, marker: Marker) -> HttpResult<()> {
-    let plan = move |state: &PdState, cluster_id| {
-        let changes = marker.plan_set(state.etcd(), cluster_id)?;
-        Ok(changes.into_iter().map(Change::Etcd).collect())
-    };
+    let plan = move |state: &PdState, cluster_id| Ok(marker.plan_set(state.etcd(), cluster_id)?);
     Ok(http.write(plan).await?)
 }
 
 async fn unmark(http: &Http, marker: Marker) -> HttpResult<()> {
-    let plan = move |state: &PdState, cluster_id| {
-        let changes = marker.plan_clear(state.etcd(), cluster_id)?;
-        Ok(changes.into_iter().map(Change::Etcd).collect())
-    };
+    let plan = move |state: &PdState, cluster_id| Ok(marker.plan_clear(state.etcd(), cluster_id)?);
     Ok(http.write(plan).await?)
 }
 

@@ -80,7 +80,7 @@ pub(super) async fn grant(
 
 fn has_api_v2(state: &PdState) -> bool {
     state.stores().iter().any(|info| {
-        let settings = cluster_control::settings::settings_of(&info.store);
+        let settings = settings_of(&info.store);
         settings
             .get("storage.api-version")
             .is_some_and(|version| version == "2")
@@ -112,11 +112,7 @@ pub(super) async fn set_mode(
 
 /// Under API V1 the prefix of a keyspace is an ordinary one, which raw requests could cross.
 fn keyspace(state: &PdState, name: &str) -> crate::Result<Keyspace> {
-    let mut versions = state.stores().iter().filter_map(|info| {
-        let mut settings = settings_of(&info.store);
-        settings.remove("storage.api-version")
-    });
-    if !versions.any(|version| version == "2") {
+    if !has_api_v2(state) {
         let text = "keyspaces need storage.api-version = 2: grant a prefix instead";
         return Err(Error::Refused(text.to_owned()));
     }

@@ -19,10 +19,9 @@ use cluster_control::gap_records::Gap;
 use cluster_control::store_warnings::StoreWarnings;
 use cluster_control::{Error as CallError, Step, StoreControl};
 use futures::future::{Either, join_all, select};
-use kvproto::etcdserverpb::PutRequest;
 use kvproto::metapb::{Region, Store};
 use parking_lot::Mutex;
-use pd_core::change::Change;
+use pd_core::etcd_writes;
 use pd_core::state::PdState;
 use pd_core::stores::{is_gone, is_removed};
 use pd_scheduler::format;
@@ -350,13 +349,9 @@ pub(crate) async fn record_gap(shared: &Shared) -> Result<()> {
     let end = shared.oracle.timestamps(2).await?.to_u64();
     let gap = Gap::of_all_keys(end.into());
 
-    let mut put = PutRequest::default();
-    put.set_key(gap.key());
-    put.set_value(gap.value());
-
     let plan = move |state: &PdState| {
-        let (puts, _) = state.etcd().plan_put(&put)?;
-        Ok((puts.into_iter().map(Change::Etcd).collect(), ()))
+        let changes = etcd_writes::plan_put(state.etcd(), gap.key(), gap.value())?;
+        Ok((changes, ()))
     };
     shared.cluster.mutate(plan).await
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 use cluster_control::{Call, Error as CallError, Replicas, Request, Response, StoreControl};
 use engine_mem::MemEngine;
 use futures::future::{join, ready};
-use kvproto::metapb::{Peer, Region, Store};
+use kvproto::metapb::Store;
 use kvproto::pdpb::StoreStats;
 use runtime::Stepper;
 
+use crate::Error;
+use crate::fixture::{first_region, start_pd, store};
 use crate::instance::PdInstance;
-use crate::{Error, PdConfig};
 
 const HEALTHY_STORE_ID: u64 = 1;
 const FAULTY_STORE_ID: u64 = 2;
@@ -34,34 +35,9 @@ impl StoreControl for FakeStores {
     }
 }
 
-fn store(store_id: u64) -> Store {
-    let mut store = Store::default();
-    store.set_id(store_id);
-    store.set_address(format!("store-{store_id}:1"));
-    store.set_version("8.5.5".to_owned());
-    store
-}
-
-fn start_pd(stepper: &Stepper, engine: MemEngine) -> PdInstance {
-    let config = PdConfig {
-        separate_keyspaces: false,
-        ..PdConfig::default()
-    };
-
-    PdInstance::start(&config, engine, &stepper.runtime()).unwrap()
-}
-
 /// Registers both stores. The faulty one has the only replica of the only region.
 async fn bootstrap(pd: &PdInstance) {
-    let mut peer = Peer::default();
-    peer.set_id(PEER_ID);
-    peer.set_store_id(FAULTY_STORE_ID);
-
-    let mut region = Region::default();
-    region.set_id(REGION_ID);
-    region.mut_region_epoch().set_conf_ver(1);
-    region.mut_region_epoch().set_version(1);
-    region.mut_peers().push(peer);
+    let region = first_region(REGION_ID, PEER_ID, FAULTY_STORE_ID);
 
     pd.bootstrap(store(FAULTY_STORE_ID), region).await.unwrap();
     pd.register_store(store(HEALTHY_STORE_ID)).await.unwrap();

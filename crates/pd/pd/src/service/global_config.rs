@@ -3,19 +3,19 @@
 
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, ServerStreamingSink, UnarySink, WriteFlags};
-use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use kvproto::etcdserverpb::{RequestOp, TxnRequest};
 use kvproto::mvccpb;
 use kvproto::pdpb::{
     ErrorType, EventType, GlobalConfigItem, LoadGlobalConfigRequest, LoadGlobalConfigResponse,
     StoreGlobalConfigRequest, StoreGlobalConfigResponse, WatchGlobalConfigRequest,
     WatchGlobalConfigResponse,
 };
-use pd_etcd::{EtcdError, EtcdState, KeyRange, WatchFilter};
+use pd_etcd::{EtcdError, EtcdState, KeyRange, WatchFilter, requests};
 use protobuf::Message as _;
 
 use super::Service;
 use super::events::Follower;
-use super::reply::{Rejection, header_error};
+use super::reply::{Rejection, deliver, header_error};
 use crate::access_control::{EtcdClaim, EtcdClaims, etcd_range};
 use crate::{Error, Result};
 
@@ -34,19 +34,16 @@ pub(super) fn store(
     }
 
     let service = service.clone();
-    let responding = async move {
-        let sent = match service.store_config(req).await.map_err(rejection) {
-            Ok(()) => sink.success(StoreGlobalConfigResponse::default()).await,
-            Err(Rejection::Status(status)) => sink.fail(status).await,
-            Err(Rejection::Header(kind, text)) => {
-                let mut response = StoreGlobalConfigResponse::default();
-                response.set_error(header_error(kind, text));
-                sink.success(response).await
-            }
-        };
-        drop(sent);
-    };
-    ctx.spawn(responding);
+    deliver(ctx, sink, async move {
+        let mut response = StoreGlobalConfigResponse::default();
+
+        match service.store_config(req).await.map_err(rejection) {
+            Ok(()) => {}
+            Err(Rejection::Status(status)) => return Err(status),
+            Err(Rejection::Header(kind, text)) => response.set_error(header_error(kind, text)),
+        }
+        Ok(response)
+    });
 }
 
 /// Loads named values, or all values under a path. A name without a value gets an error item.
@@ -61,19 +58,17 @@ pub(super) fn load(
     }
 
     let service = service.clone();
-    let responding = async move {
+    deliver(ctx, sink, async move {
         // The response has no error field.
-        let sent = match service.load_config(&req).await.map_err(rejection) {
-            Ok(response) => sink.success(response).await,
-            Err(Rejection::Status(status)) => sink.fail(status).await,
+        match service.load_config(&req).await.map_err(rejection) {
+            Ok(response) => Ok(response),
+            Err(Rejection::Status(status)) => Err(status),
             Err(Rejection::Header(_, text)) => {
                 let code = grpcio::RpcStatusCode::INVALID_ARGUMENT;
-                sink.fail(grpcio::RpcStatus::with_message(code, text)).await
+                Err(grpcio::RpcStatus::with_message(code, text))
             }
-        };
-        drop(sent);
-    };
-    ctx.spawn(responding);
+        }
+    });
 }
 
 /// Streams the changes of keys under a path, from a revision on.
@@ -149,11 +144,8 @@ impl Service {
             response.set_revision(etcd.revision());
             let items = response.mut_items();
             if req.get_names().is_empty() {
-                let mut range = RangeRequest::default();
                 let (key, end) = prefixed(req.get_config_path());
-                range.set_key(key);
-                range.set_range_end(end);
-                for kv in etcd.range(&range)?.take_kvs() {
+                for kv in etcd.range(&requests::range(key, end))?.take_kvs() {
                     let name = String::from_utf8_lossy(kv.get_key()).into_owned();
                     items.push(loaded(name, kv));
                 }
@@ -248,9 +240,7 @@ pub(crate) fn value_of(etcd: &EtcdState, name: &str) -> Option<Vec<u8>> {
 /// Returns the number of names under the default path that begin with `prefix`.
 pub(crate) fn count_names(etcd: &EtcdState, prefix: &str) -> u64 {
     let (start, end) = prefixed(&format!("{DEFAULT_PATH}{prefix}"));
-    let mut request = RangeRequest::default();
-    request.set_key(start);
-    request.set_range_end(end);
+    let mut request = requests::range(start, end);
     request.set_count_only(true);
 
     etcd.range(&request)
@@ -263,9 +253,7 @@ pub(crate) fn values_under(etcd: &EtcdState, prefix: &str) -> Vec<(String, Vec<u
     let (start, end) = prefixed(&format!("{DEFAULT_PATH}{prefix}"));
     let prefix_bytes = start.len();
 
-    let mut request = RangeRequest::default();
-    request.set_key(start);
-    request.set_range_end(end);
+    let request = requests::range(start, end);
     let pairs = etcd.range(&request).unwrap_or_default().take_kvs();
 
     let entry = |pair: mvccpb::KeyValue| {
@@ -292,26 +280,15 @@ fn prefixed(path: &str) -> (Vec<u8>, Vec<u8>) {
 
 fn operation(path: &str, mut item: GlobalConfigItem) -> RequestOp {
     let key = key_of(path, item.get_name());
-    let mut operation = RequestOp::default();
+
     match item.get_kind() {
-        EventType::PUT => {
-            let mut put = PutRequest::default();
-            put.set_key(key);
-            // Old clients know the text only.
-            put.set_value(if item.get_payload().is_empty() {
-                item.take_value().into_bytes()
-            } else {
-                item.take_payload()
-            });
-            operation.set_request_put(put);
+        // Old clients know the text only.
+        EventType::PUT if item.get_payload().is_empty() => {
+            requests::put_op(requests::put(key, item.take_value()))
         }
-        EventType::DELETE => {
-            let mut delete = DeleteRangeRequest::default();
-            delete.set_key(key);
-            operation.set_request_delete_range(delete);
-        }
+        EventType::PUT => requests::put_op(requests::put(key, item.take_payload())),
+        EventType::DELETE => requests::delete_op(requests::delete(key)),
     }
-    operation
 }
 
 /// A value in both of its forms; the text only when it is one.

@@ -189,7 +189,7 @@ impl Service {
     }
 }
 
-fn no_identity(named: bool) -> Result<()> {
+pub(super) fn no_identity(named: bool) -> Result<()> {
     if named {
         let text = "keyspace identities are not supported: name the keyspace by its id";
         return Err(Error::Refused(text.to_owned()));

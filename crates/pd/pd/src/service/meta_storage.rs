@@ -5,18 +5,17 @@ use cluster_control::gap_records::Gap;
 use cluster_control::{gap_records, tso_pauses};
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, RpcStatus, ServerStreamingSink, UnarySink, WriteFlags};
-use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest as EtcdPut, RangeRequest};
 use kvproto::meta_storagepb::{
     DeleteRequest, DeleteResponse, Error as MetaError, ErrorType, Event, Event_EventType,
     GetRequest, GetResponse, KeyValue, MetaStorage, PutRequest, PutResponse, RequestHeader,
     ResponseHeader, WatchRequest, WatchResponse,
 };
 use kvproto::mvccpb;
-use pd_etcd::{EtcdError, EtcdState, KeyRange, WatchFilter};
+use pd_etcd::{EtcdError, EtcdState, KeyRange, WatchFilter, requests};
 use protobuf::Message as _;
 
 use super::events::Follower;
-use super::reply::Rejection;
+use super::reply::{Rejection, deliver};
 use super::{Service, Shared};
 use crate::access_control::{etcd_range, may_see_gap};
 use crate::{Error, Result};
@@ -55,9 +54,7 @@ impl MetaStorage for Service {
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
             let look = |etcd: &EtcdState| {
-                let mut range = RangeRequest::default();
-                range.set_key(req.get_key().to_vec());
-                range.set_range_end(req.get_range_end().to_vec());
+                let mut range = requests::range(req.get_key(), req.get_range_end());
                 // A filtered page would look like the last one.
                 if gap_reader.is_none() {
                     range.set_limit(req.get_limit());
@@ -99,9 +96,7 @@ impl MetaStorage for Service {
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
             let bytes = req.compute_size();
-            let mut put = EtcdPut::default();
-            put.set_key(req.take_key());
-            put.set_value(req.take_value());
+            let mut put = requests::put(req.take_key(), req.take_value());
             put.set_lease(req.get_lease());
             put.set_prev_kv(req.get_prev_kv());
             let plan = move |etcd: &EtcdState| etcd.plan_put(&put);
@@ -128,8 +123,7 @@ impl MetaStorage for Service {
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
             let bytes = req.compute_size();
-            let mut delete = DeleteRangeRequest::default();
-            delete.set_key(req.take_key());
+            let mut delete = requests::delete(req.take_key());
             delete.set_range_end(req.take_range_end());
             delete.set_prev_kv(req.get_prev_kv());
             let plan = move |etcd: &EtcdState| etcd.plan_delete_range(&delete);
@@ -260,16 +254,7 @@ impl Service {
         work: impl Future<Output = Result<(R, i64)>> + Send + 'static,
     ) {
         let service = self.clone();
-        let responding = async move {
-            let sent = match service.complete_meta(work.await) {
-                Ok(response) => sink.success(response).await,
-                Err(status) => sink.fail(status).await,
-            };
-            if let Err(error) = sent {
-                tracing::debug!(error = %error, "failed to send response");
-            }
-        };
-        ctx.spawn(responding.map(drop));
+        deliver(ctx, sink, async move { service.complete_meta(work.await) });
     }
 }
 

@@ -108,10 +108,16 @@ impl Shared {
         self.check_cluster_id(header.get_cluster_id())
     }
 
-    fn check_cluster_id(&self, got: u64) -> Result<()> {
+    fn check_running(&self) -> Result<()> {
         if self.stop.is_triggered() {
             return Err(Error::Stopped);
         }
+        Ok(())
+    }
+
+    fn check_cluster_id(&self, got: u64) -> Result<()> {
+        self.check_running()?;
+
         if got != self.cluster_id {
             return Err(Error::ClusterIdMismatch {
                 expected: self.cluster_id,

@@ -215,9 +215,8 @@ impl Service {
     /// Ignores the request's cluster id: this is every client's first call.
     async fn members(&self, _: GetMembersRequest) -> Result<GetMembersResponse> {
         // One that leads no longer must not name itself: the client would stay.
-        if self.shared.stop.is_triggered() {
-            return Err(Error::Stopped);
-        }
+        self.shared.check_running()?;
+
         let mut response = GetMembersResponse::default();
         let member = self.shared.member()?;
         response.set_members(self.shared.members_for_clients()?.into());

@@ -2,7 +2,7 @@
 //! The messages carry no header, so no cluster id is checked; errors are returned in the responses.
 
 use futures::future::{Either, select};
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{DuplexSink, RequestStream, RpcContext, UnarySink, WriteFlags};
 use kvproto::resource_manager::{
     DeleteResourceGroupRequest, DeleteResourceGroupResponse, Error as GroupError,
@@ -17,9 +17,10 @@ use pd_core::state::PdState;
 use protobuf::Message as _;
 
 use super::Service;
-use super::reply::Rejection;
+use super::keyspace::no_identity;
+use super::reply::{Rejection, deliver};
 use super::streams::{malformed, stopped};
-use crate::{Error, Result};
+use crate::Result;
 
 /// The response body of a successful change.
 const DONE: &str = "Success!";
@@ -193,9 +194,7 @@ impl Service {
     }
 
     async fn read_groups<R>(&self, look: impl FnOnce(&PdState) -> Result<R>) -> Result<R> {
-        if self.shared.stop.is_triggered() {
-            return Err(Error::Stopped);
-        }
+        self.shared.check_running()?;
         self.shared.cluster.read_durable(look).await
     }
 
@@ -204,9 +203,7 @@ impl Service {
         bytes: u32,
         plan: impl FnOnce(&PdState) -> Result<Vec<Change>> + Send + 'static,
     ) -> Result<()> {
-        if self.shared.stop.is_triggered() {
-            return Err(Error::Stopped);
-        }
+        self.shared.check_running()?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let plan = move |state: &PdState| Ok((plan(state)?, ()));
         self.shared.cluster.mutate_sized(bytes, plan).await
@@ -218,28 +215,24 @@ impl Service {
         sink: UnarySink<R>,
         work: impl Future<Output = Result<R>> + Send + 'static,
     ) {
-        ctx.spawn(async move {
-            let sent = match work.await.map_err(Rejection::from) {
-                Ok(response) => sink.success(response).await,
-                Err(Rejection::Status(status)) => sink.fail(status).await,
-                Err(Rejection::Header(_, text)) => {
-                    let mut error = GroupError::default();
-                    error.set_message(text);
-                    let mut response = R::default();
-                    response.put_error(error);
-                    sink.success(response).await
-                }
-            };
-            drop(sent);
-        });
+        let complete = |result: Result<R>| match result.map_err(Rejection::from) {
+            Ok(response) => Ok(response),
+            Err(Rejection::Status(status)) => Err(status),
+            Err(Rejection::Header(_, text)) => {
+                let mut error = GroupError::default();
+                error.set_message(text);
+                let mut response = R::default();
+                response.put_error(error);
+                Ok(response)
+            }
+        };
+        deliver(ctx, sink, work.map(complete));
     }
 }
 
 pub(super) fn keyspace_of(value: &KeyspaceIDValue) -> Result<u32> {
-    if value.has_keyspace_identity() {
-        let text = "keyspace identities are not supported: name the keyspace by its id";
-        return Err(Error::Refused(text.to_owned()));
-    }
+    no_identity(value.has_keyspace_identity())?;
+
     Ok(match value.get_value() {
         id if value.has_value() && id <= KEYSPACE_ID_MAX => id,
         _ => NULL_KEYSPACE,

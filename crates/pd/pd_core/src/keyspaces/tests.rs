@@ -4,13 +4,17 @@ use test_case::test_case;
 
 use super::*;
 
-fn apply(keyspaces: &mut Keyspaces, changes: Vec<Change>) {
+/// Applies a plan that must succeed, and returns the changed keyspace.
+fn apply(keyspaces: &mut Keyspaces, planned: Result<(Vec<Change>, KeyspaceMeta)>) -> KeyspaceMeta {
+    let (changes, changed) = planned.unwrap();
+
     for change in changes {
         match change {
             Change::KeyspacePut(meta) => keyspaces.put(*meta),
             other => panic!("{other:?} is no change of keyspaces"),
         }
     }
+    changed
 }
 
 fn with_default() -> Keyspaces {
@@ -20,11 +24,8 @@ fn with_default() -> Keyspaces {
 }
 
 fn create(keyspaces: &mut Keyspaces, name: &str) -> u32 {
-    let (changes, meta) = keyspaces
-        .plan_create(keyspaces.next_id(), name, Vec::new(), 5)
-        .unwrap();
-    apply(keyspaces, changes);
-    meta.get_id()
+    let planned = keyspaces.plan_create(keyspaces.next_id(), name, Vec::new(), 5);
+    apply(keyspaces, planned).get_id()
 }
 
 #[test]
@@ -51,10 +52,8 @@ fn new_keyspaces_have_new_ids_and_names() {
     let again = keyspaces.plan_create(keyspaces.next_id(), "a", Vec::new(), 5);
     assert!(matches!(again, Err(Error::Duplicated(_))));
     let config = vec![("gc_management_type".to_owned(), "keyspace_level".to_owned())];
-    let (changes, meta) = keyspaces
-        .plan_create(keyspaces.next_id(), "c", config, 9)
-        .unwrap();
-    apply(&mut keyspaces, changes);
+    let planned = keyspaces.plan_create(keyspaces.next_id(), "c", config, 9);
+    let meta = apply(&mut keyspaces, planned);
     assert!(has_own_gc(&meta) && !has_own_gc(keyspaces.by_name("a").unwrap()));
     assert_eq!(keyspaces.by_name("c").unwrap(), &meta);
     let page: Vec<u32> = keyspaces.page(1, 2).map(KeyspaceMeta::get_id).collect();
@@ -95,15 +94,12 @@ fn configurations_are_bounded_and_change_as_a_whole() {
     }
     create(&mut keyspaces, "a");
     let set = |key: &str, value: &str| (key.to_owned(), Some(value.to_owned()));
-    let (changes, meta) = keyspaces
-        .plan_config("a", vec![set("x", "1"), set("y", "2")])
-        .unwrap();
-    apply(&mut keyspaces, changes);
+    let planned = keyspaces.plan_config("a", vec![set("x", "1"), set("y", "2")]);
+    let meta = apply(&mut keyspaces, planned);
     assert_eq!(meta.get_config().len(), 2);
-    let (changes, meta) = keyspaces
-        .plan_config("a", vec![("x".to_owned(), None), ("none".to_owned(), None)])
-        .unwrap();
-    apply(&mut keyspaces, changes);
+    let planned =
+        keyspaces.plan_config("a", vec![("x".to_owned(), None), ("none".to_owned(), None)]);
+    let meta = apply(&mut keyspaces, planned);
     assert_eq!(meta.get_config().get("y").map(String::as_str), Some("2"));
     assert_eq!(meta.get_config().len(), 1);
     let own = keyspaces.plan_config("a", vec![set("gc_management_type", "keyspace_level")]);
@@ -160,8 +156,8 @@ fn watchers_receive_the_latest_state_of_each_keyspace() {
     let id = create(&mut keyspaces, "a");
     create(&mut keyspaces, "b");
     for state in [KeyspaceState::DISABLED, KeyspaceState::ENABLED] {
-        let (changes, _) = keyspaces.plan_state(id, state, 9).unwrap();
-        apply(&mut keyspaces, changes);
+        let planned = keyspaces.plan_state(id, state, 9);
+        apply(&mut keyspaces, planned);
     }
     let (changed, cursor) = keyspaces.changed_after(cursor);
     assert_eq!(names(&changed), ["b", "a"]);

@@ -1,11 +1,11 @@
 //! The parts of GC that depend on the rest of the state: the scope of a keyspace, the limit from
 //! running transactions, and the copy of the safe point that clients read through etcd.
 
-use kvproto::etcdserverpb::{PutRequest, RangeRequest};
-use pd_etcd::{Error, Result};
+use pd_etcd::{Error, Result, requests};
 
 use super::PdState;
 use crate::change::Change;
+use crate::etcd_writes;
 use crate::gc::{
     Advanced, Barrier, Limit, Moment, NULL_KEYSPACE, Place, Points, ServiceReply, ServiceUpdate,
 };
@@ -106,7 +106,7 @@ impl PdState {
             return Ok((Vec::new(), None));
         }
         // TiDB owns GC even if its GC worker makes no call, as with `tidb_gc_enable` off.
-        if self.etcd.range(&below(SERVER_INFO))?.count > 0 {
+        if self.etcd.range(&requests::below(SERVER_INFO))?.count > 0 {
             return Ok((vec![Change::GcClaimed(true)], None));
         }
         let mut changes = Vec::new();
@@ -137,7 +137,7 @@ impl PdState {
     /// The start of the oldest transaction of SQL servers. One that cannot be read holds everything
     /// back, because it may be any.
     fn min_start_ts(&self, scope: u32) -> Option<Limit> {
-        let request = below(&scoped_path(scope, MIN_START_TS));
+        let request = requests::below(&scoped_path(scope, MIN_START_TS));
         let Ok(found) = self.etcd.range(&request) else {
             let owner = format!("unreadable keys below {MIN_START_TS:?}");
             return Some(Limit { ts: 0, owner });
@@ -171,11 +171,9 @@ impl PdState {
         let Some((scope, txn)) = moved else {
             return changes;
         };
-        let mut request = PutRequest::default();
-        request.set_key(saved_safe_point_key(scope).into_bytes());
-        request.set_value(txn.to_string().into_bytes());
-        match self.etcd.plan_put(&request) {
-            Ok((copy, _)) => changes.extend(copy.into_iter().map(Change::Etcd)),
+
+        match etcd_writes::plan_put(&self.etcd, saved_safe_point_key(scope), txn.to_string()) {
+            Ok(copy) => changes.extend(copy),
             Err(error) => {
                 tracing::warn!(%error, "failed to update the etcd copy of the safe point")
             }
@@ -195,13 +193,4 @@ fn scoped_path(scope: u32, path: &str) -> String {
         NULL_KEYSPACE => path.to_owned(),
         _ => format!("/keyspaces/tidb/{scope}{path}"),
     }
-}
-
-/// Returns a request for the keys below a path that ends with a slash.
-fn below(path: &str) -> RangeRequest {
-    let mut request = RangeRequest::default();
-    request.set_key(path.into());
-    // '0' follows '/'.
-    request.set_range_end(format!("{}0", path.trim_end_matches('/')).into());
-    request
 }

@@ -1,19 +1,18 @@
 //! Tests of the whole state: bootstrap, splits, heartbeats, and recovery after a restart.
 
 use engine_mem::MemEngine;
+use kvproto::keyspacepb::KeyspaceState;
 use kvproto::metapb::Peer;
 use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use test_case::test_case;
 
 use super::*;
+use crate::etcd_writes;
 use crate::gc::{Moment, NULL_KEYSPACE, Place, Points, ServiceUpdate};
+use crate::stores::tests::store;
 
 fn first_store() -> Store {
-    let mut store = Store::default();
-    store.set_id(1);
-    store.set_address("127.0.0.1:20160".to_owned());
-    store.set_version("8.5.5".to_owned());
-    store
+    store(1, "127.0.0.1:20160", "8.5.5")
 }
 
 /// Returns a heartbeat with the first peer as the leader.
@@ -30,11 +29,25 @@ fn first_region() -> Region {
     region.set_id(2);
     region.mut_region_epoch().set_version(1);
     region.mut_region_epoch().set_conf_ver(1);
-    let mut peer = Peer::default();
-    peer.set_id(3);
-    peer.set_store_id(1);
-    region.mut_peers().push(peer);
+    region.mut_peers().push(peer(3, 1));
     region
+}
+
+/// Returns a part of the first region after a split.
+fn part(id: u64, start: &str, end: &str) -> Region {
+    let mut region = first_region();
+    region.set_id(id);
+    region.set_start_key(start.into());
+    region.set_end_key(end.into());
+    region.mut_region_epoch().set_version(2);
+    region
+}
+
+fn peer(id: u64, store_id: u64) -> Peer {
+    let mut peer = Peer::default();
+    peer.set_id(id);
+    peer.set_store_id(store_id);
+    peer
 }
 
 /// The state on a disk that can crash.
@@ -73,6 +86,14 @@ impl Disk {
             self.state.apply(change);
         }
         self.state.regions().check_invariants().unwrap();
+    }
+
+    /// Commits the changes of a plan that must succeed, and returns its result.
+    #[track_caller]
+    fn execute<R>(&mut self, planned: Result<(Vec<Change>, R)>) -> R {
+        let (changes, result) = planned.unwrap();
+        self.commit(changes);
+        result
     }
 
     fn restart(&mut self) {
@@ -155,12 +176,8 @@ fn ids_are_never_given_twice_across_restarts() {
 #[test]
 fn heartbeats_bring_regions_and_a_restart_keeps_their_shape() {
     let mut disk = Disk::bootstrapped();
-    let (mut left, mut right) = (first_region(), first_region());
-    left.set_id(9);
-    left.set_end_key(b"m".to_vec());
-    left.mut_region_epoch().set_version(2);
-    right.set_start_key(b"m".to_vec());
-    right.mut_region_epoch().set_version(2);
+    let left = part(9, "", "m");
+    let right = part(2, "m", "");
     disk.heartbeat(left.clone(), 6).unwrap();
     // The old region covered both halves; it is gone, on disk too.
     disk.restart();
@@ -214,12 +231,8 @@ fn bad_heartbeats_are_rejected(spoil: fn(&mut RegionHeartbeatRequest), words: &s
 fn splits_get_ids_for_every_peer() {
     let mut disk = Disk::bootstrapped();
     let mut region = first_region();
-    let mut second = Peer::default();
-    second.set_id(4);
-    second.set_store_id(5);
-    region.mut_peers().push(second);
-    let (changes, ids) = disk.state.plan_split(&region, 2).unwrap();
-    disk.commit(changes);
+    region.mut_peers().push(peer(4, 5));
+    let ids = disk.execute(disk.state.plan_split(&region, 2));
     let flat: Vec<u64> = ids
         .iter()
         .flat_map(|id| [&[id.get_new_region_id()], id.get_new_peer_ids()].concat())
@@ -248,29 +261,16 @@ fn splits_get_ids_for_every_peer() {
 #[test]
 fn newly_split_region_can_split_again() {
     let mut disk = Disk::bootstrapped();
-    let mut left = first_region();
-    left.set_end_key(b"m".to_vec());
-    left.mut_region_epoch().set_version(2);
-    disk.heartbeat(left, 5).unwrap();
-    let mut right = first_region();
-    right.set_id(7);
-    right.set_start_key(b"m".to_vec());
-    right.mut_region_epoch().set_version(2);
-    let (_, ids) = disk.state.plan_split(&right, 3).unwrap();
+    disk.heartbeat(part(2, "", "m"), 5).unwrap();
+    let (_, ids) = disk.state.plan_split(&part(7, "m", ""), 3).unwrap();
     assert_eq!(ids.len(), 3);
 }
 
 /// Returns the first region split at "m": the new region is 9.
 fn halves() -> [Region; 2] {
-    let (mut left, mut right) = (first_region(), first_region());
-    left.set_id(9);
+    let mut left = part(9, "", "m");
     left.mut_peers()[0].set_id(10);
-    left.set_end_key(b"m".to_vec());
-    right.set_start_key(b"m".to_vec());
-    for half in [&mut left, &mut right] {
-        half.mut_region_epoch().set_version(2);
-    }
-    [left, right]
+    [left, part(2, "m", "")]
 }
 
 #[test_case(&[]; "before any heartbeat")]
@@ -304,13 +304,6 @@ fn a_late_report_of_a_split_changes_nothing() {
 
 #[test]
 fn reported_splits_are_contiguous() {
-    let part = |id: u64, start: &str, end: &str| {
-        let mut region = first_region();
-        region.set_id(id);
-        region.set_start_key(start.as_bytes().to_vec());
-        region.set_end_key(end.as_bytes().to_vec());
-        region
-    };
     let good = [part(1, "", "b"), part(2, "b", "c"), part(3, "c", "")];
     assert_eq!(check_split_regions(&good), Ok(()));
     assert!(check_split_regions(&good[..1]).is_err());
@@ -325,21 +318,11 @@ const NOW: Moment = Moment {
 
 /// Sets or, without a value, deletes a key of the etcd store.
 fn etcd_put(disk: &mut Disk, key: &str, value: Option<&str>) {
-    use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-    let changes = match value {
-        Some(value) => {
-            let mut request = PutRequest::default();
-            request.set_key(key.as_bytes().to_vec());
-            request.set_value(value.as_bytes().to_vec());
-            disk.state.etcd().plan_put(&request).unwrap().0
-        }
-        None => {
-            let mut request = DeleteRangeRequest::default();
-            request.set_key(key.as_bytes().to_vec());
-            disk.state.etcd().plan_delete_range(&request).unwrap().0
-        }
+    let planned = match value {
+        Some(value) => etcd_writes::plan_put(disk.state.etcd(), key, value),
+        None => etcd_writes::plan_delete(disk.state.etcd(), key),
     };
-    disk.commit(changes.into_iter().map(Change::Etcd).collect());
+    disk.commit(planned.unwrap());
 }
 
 fn etcd_text(disk: &Disk, key: &str) -> Option<String> {
@@ -351,9 +334,7 @@ fn own_gc_keyspace(disk: &mut Disk, name: &str) -> u32 {
     let config = vec![("gc_management_type".to_owned(), "keyspace_level".to_owned())];
     let keyspaces = disk.state.keyspaces();
     let planned = keyspaces.plan_create(keyspaces.next_id(), name, config, 5);
-    let (changes, meta) = planned.unwrap();
-    disk.commit(changes);
-    meta.get_id()
+    disk.execute(planned).get_id()
 }
 
 #[test]
@@ -370,8 +351,7 @@ fn safe_points_and_barriers_survive_a_restart() {
             ttl: 60,
             safe_point: 300,
         };
-        let (changes, _) = disk.state.plan_gc_service(scope, update, NOW).unwrap();
-        disk.commit(changes);
+        disk.execute(disk.state.plan_gc_service(scope, update, NOW));
     }
     for scope in [NULL_KEYSPACE, keyspace] {
         let (changes, reached) = disk.state.plan_gc_update(scope, 500, NOW).unwrap();
@@ -407,10 +387,8 @@ fn the_copy_of_the_safe_point_follows_it() {
     let key = "/tidb/store/gcworker/saved_safe_point";
     let own_key = format!("/keyspaces/tidb/{keyspace}{key}");
     assert_eq!(etcd_text(&disk, key), None);
-    let (changes, _) = disk.state.plan_gc_update(NULL_KEYSPACE, 500, NOW).unwrap();
-    disk.commit(changes);
-    let (changes, _) = disk.state.plan_gc_advance_txn(keyspace, 70, NOW).unwrap();
-    disk.commit(changes);
+    disk.execute(disk.state.plan_gc_update(NULL_KEYSPACE, 500, NOW));
+    disk.execute(disk.state.plan_gc_advance_txn(keyspace, 70, NOW));
     disk.restart();
     assert_eq!(etcd_text(&disk, key).as_deref(), Some("500"));
     assert_eq!(etcd_text(&disk, &own_key).as_deref(), Some("70"));
@@ -429,9 +407,7 @@ fn running_transactions_hold_the_safe_point_back() {
     etcd_put(&mut disk, "/tidb/server/minstartts", Some("1"));
     etcd_put(&mut disk, "/tidb/server/minstartts0", Some("1"));
     let advance = |disk: &mut Disk, scope: u32, target: u64| {
-        let planned = disk.state.plan_gc_advance_txn(scope, target, NOW);
-        let (changes, advanced) = planned.unwrap();
-        disk.commit(changes);
+        let advanced = disk.execute(disk.state.plan_gc_advance_txn(scope, target, NOW));
         (advanced.new, advanced.blocker)
     };
     let (reached, blocker) = advance(&mut disk, NULL_KEYSPACE, 100);
@@ -474,13 +450,11 @@ fn the_own_run_stays_within_every_limit_and_stops_when_claimed() {
     let mut disk = Disk::bootstrapped();
     let run = |disk: &mut Disk, target: u64| {
         let before = disk.state.gc().points(NULL_KEYSPACE);
-        let (changes, aim) = disk.state.plan_gc_begin(target, NOW).unwrap();
-        disk.commit(changes);
+        let aim = disk.execute(disk.state.plan_gc_begin(target, NOW));
         let begun = disk.state.gc().points(NULL_KEYSPACE);
         assert_eq!(begun.gc, before.gc, "locks come first");
         assert_eq!(aim, (begun.txn > before.gc).then_some(begun.txn));
-        let (changes, points) = disk.state.plan_gc_end(aim.unwrap_or(0)).unwrap();
-        disk.commit(changes);
+        let points = disk.execute(disk.state.plan_gc_end(aim.unwrap_or(0)));
         assert_eq!(disk.state.gc().points(NULL_KEYSPACE), points);
         assert_eq!(points.txn, points.gc);
         points.gc
@@ -493,12 +467,8 @@ fn the_own_run_stays_within_every_limit_and_stops_when_claimed() {
     // An abandoned lock holds the min resolved ts until GC resolves it, so that is no limit.
     assert_eq!(run(&mut disk, 200), 150);
     etcd_put(&mut disk, "/tidb/server/minstartts/a", None);
-    let (changes, _) = disk
-        .state
-        .gc()
-        .plan_set_barrier(Place::Global, "br", 160, 60, NOW)
-        .unwrap();
-    disk.commit(changes);
+    let gc = disk.state.gc();
+    disk.execute(gc.plan_set_barrier(Place::Global, "br", 160, 60, NOW));
     assert_eq!(run(&mut disk, 200), 160);
     disk.restart();
     assert_eq!(run(&mut disk, 200), 160);
@@ -525,8 +495,7 @@ fn registered_tidb_claims_gc_unless_it_runs_in_a_keyspace() {
         ("/tidb/server/info/a", None, None),
     ] {
         etcd_put(&mut disk, key, value);
-        let (changes, planned) = disk.state.plan_gc_begin(100, NOW).unwrap();
-        disk.commit(changes);
+        let planned = disk.execute(disk.state.plan_gc_begin(100, NOW));
         assert_eq!(
             (planned, disk.state.gc().is_claimed()),
             (target, target.is_none())
@@ -537,8 +506,7 @@ fn registered_tidb_claims_gc_unless_it_runs_in_a_keyspace() {
 #[test]
 fn aborted_gc_run_resumes_where_it_stopped() {
     let mut disk = Disk::bootstrapped();
-    let (changes, aim) = disk.state.plan_gc_begin(100, NOW).unwrap();
-    disk.commit(changes);
+    let aim = disk.execute(disk.state.plan_gc_begin(100, NOW));
     assert_eq!(aim, Some(100));
     disk.restart();
     assert_eq!(
@@ -549,8 +517,7 @@ fn aborted_gc_run_resumes_where_it_stopped() {
     let (changes, aim) = disk.state.plan_gc_begin(0, NOW).unwrap();
     assert_eq!((changes, aim), (Vec::new(), Some(100)));
     // A transaction that is alive held it back.
-    let (changes, _) = disk.state.plan_gc_end(40).unwrap();
-    disk.commit(changes);
+    disk.execute(disk.state.plan_gc_end(40));
     assert_eq!(
         disk.state.gc().points(NULL_KEYSPACE),
         Points { txn: 100, gc: 40 }
@@ -596,9 +563,7 @@ fn the_lowest_of_all_live_stores_is_resolved() {
         })
     };
     assert_eq!(report_resolved(&mut disk, 1, 50), Ok(50));
-    let mut second = first_store();
-    second.set_id(4);
-    second.set_address("127.0.0.1:20161".to_owned());
+    let second = store(4, "127.0.0.1:20161", "8.5.5");
     let changes = disk.state.plan_put_store(second).unwrap();
     disk.commit(changes);
     // The second store has not reported yet, and the previous value holds.
@@ -635,12 +600,8 @@ fn the_size_of_the_cluster_changes_and_its_id_does_not() {
 fn keyspaces_survive_a_restart() {
     let mut disk = Disk::bootstrapped();
     let id = own_gc_keyspace(&mut disk, "own");
-    let (changes, meta) = disk
-        .state
-        .keyspaces()
-        .plan_state(id, kvproto::keyspacepb::KeyspaceState::DISABLED, 9)
-        .unwrap();
-    disk.commit(changes);
+    let keyspaces = disk.state.keyspaces();
+    let meta = disk.execute(keyspaces.plan_state(id, KeyspaceState::DISABLED, 9));
     disk.restart();
     assert_eq!(disk.state.keyspaces().by_name("own").unwrap(), &meta);
     assert_eq!(own_gc_keyspace(&mut disk, "next"), id + 1);
@@ -650,28 +611,19 @@ fn keyspaces_survive_a_restart() {
 fn a_store_may_go_while_a_replica_is_on_its_way() {
     let mut disk = Disk::bootstrapped();
     for id in 2..=4 {
-        let mut store = first_store();
-        store.set_id(id);
-        store.set_address(format!("s{id}"));
+        let store = store(id, &format!("s{id}"), "8.5.5");
         let changes = disk.state.plan_put_store(store).unwrap();
         disk.commit(changes);
     }
-    let mut report = RegionHeartbeatRequest::default();
+
     let mut region = first_region();
     for store_id in 2..=4 {
-        let mut peer = Peer::default();
-        peer.set_id(10 + store_id);
-        peer.set_store_id(store_id);
-        if store_id == 4 {
-            peer.set_role(PeerRole::Learner);
-        }
-        region.mut_peers().push(peer);
+        region.mut_peers().push(peer(10 + store_id, store_id));
     }
+    region.mut_peers()[3].set_role(PeerRole::Learner);
     region.mut_region_epoch().set_conf_ver(4);
-    report.set_leader(region.get_peers()[0].clone());
-    report.set_region(region);
-    let changes = disk.state.plan_region_heartbeat(report).unwrap();
-    disk.commit(changes);
+    disk.heartbeat(region, 0).unwrap();
+
     let changes = disk.state.plan_leave_store(1).unwrap();
     disk.commit(changes);
     // Of the three that are left none can be spared.

@@ -4,7 +4,7 @@ use test_case::test_case;
 
 use super::*;
 
-fn store(id: u64, address: &str, version: &str) -> Store {
+pub(crate) fn store(id: u64, address: &str, version: &str) -> Store {
     let mut store = Store::default();
     store.set_id(id);
     store.set_address(address.to_owned());

@@ -11,7 +11,7 @@ use proptest::sample::select;
 
 use super::disk::Disk;
 use super::model::Model;
-use crate::{EtcdError, EtcdLimits, KeyRange, WatchFilter};
+use crate::{EtcdError, EtcdLimits, KeyRange, WatchFilter, requests};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -72,8 +72,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
 
 fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (range(), any::<bool>()).prop_map(|((key, end), prev_kv)| {
-        let mut req = DeleteRangeRequest::default();
-        req.set_key(key);
+        let mut req = requests::delete(key);
         req.set_range_end(end);
         req.set_prev_kv(prev_kv);
         req
@@ -96,9 +95,7 @@ fn range_request() -> impl Strategy<Value = RangeRequest> {
     let filters = vec(prop_oneof![3 => Just(0), 1 => 1..20i64], 4);
     (range(), revision(), 0..4i64, order, target, filters, 0..6u8).prop_map(
         |((key, end), revision, limit, order, target, filters, bits)| {
-            let mut req = RangeRequest::default();
-            req.set_key(key);
-            req.set_range_end(end);
+            let mut req = requests::range(key, end);
             req.set_revision(revision);
             req.set_limit(limit);
             req.set_sort_order(order);
@@ -145,16 +142,8 @@ fn compare() -> impl Strategy<Value = Compare> {
 
 fn op() -> impl Strategy<Value = RequestOp> {
     prop_oneof![
-        put().prop_map(|put| {
-            let mut op = RequestOp::default();
-            op.set_request_put(put);
-            op
-        }),
-        delete().prop_map(|delete| {
-            let mut op = RequestOp::default();
-            op.set_request_delete_range(delete);
-            op
-        }),
+        put().prop_map(requests::put_op),
+        delete().prop_map(requests::delete_op),
         range_request().prop_map(|range| {
             let mut op = RequestOp::default();
             op.set_request_range(range);
@@ -166,9 +155,8 @@ fn op() -> impl Strategy<Value = RequestOp> {
 fn txn_of(op: impl Strategy<Value = RequestOp> + Clone) -> impl Strategy<Value = TxnRequest> {
     (vec(compare(), 0..2), vec(op.clone(), 0..3), vec(op, 0..2)).prop_map(
         |(compare, success, failure)| {
-            let mut req = TxnRequest::default();
+            let mut req = requests::txn(success);
             req.set_compare(compare.into());
-            req.set_success(success.into());
             req.set_failure(failure.into());
             req
         },
@@ -176,11 +164,7 @@ fn txn_of(op: impl Strategy<Value = RequestOp> + Clone) -> impl Strategy<Value =
 }
 
 fn txn() -> impl Strategy<Value = TxnRequest> {
-    let nested = txn_of(op().boxed()).prop_map(|txn| {
-        let mut op = RequestOp::default();
-        op.set_request_txn(txn);
-        op
-    });
+    let nested = txn_of(op().boxed()).prop_map(requests::txn_op);
     txn_of(prop_oneof![3 => op(), 1 => nested].boxed())
 }
 
@@ -294,9 +278,7 @@ proptest! {
         // After a crash, every revision reads as it did before.
         disk.crash(runtime::VirtualClock::new().now());
         for revision in disk.state.compacted().max(1)..=disk.state.revision() {
-            let mut req = RangeRequest::default();
-            req.set_key(b"\0".to_vec());
-            req.set_range_end(b"\0".to_vec());
+            let mut req = requests::range([0], [0]);
             req.set_revision(revision);
             prop_assert_eq!(disk.state.range(&req), model.range(&req));
         }
@@ -304,14 +286,9 @@ proptest! {
         if disk.state.plan_compact(disk.state.revision()).is_ok() {
             let changes = disk.state.plan_compact(disk.state.revision()).unwrap();
             disk.commit(changes);
-            let present = disk.state.range(&{
-                let mut req = RangeRequest::default();
-                req.set_key(b"\0".to_vec());
-                req.set_range_end(b"\0".to_vec());
-                req
-            });
+            let present = disk.state.range(&requests::range([0], [0]));
             let live = present.unwrap().get_kvs().len();
-            let (last, _) = (disk.state.revision(), ());
+            let last = disk.state.revision();
             let interest = WatchFilter {
                 keys: KeyRange::new(b"\0", b"\0"),
                 puts: false,
@@ -344,9 +321,7 @@ fn history_is_bounded_by_revisions_and_by_bytes() {
     ] {
         let mut disk = Disk::new(limits);
         for round in 0..1000u32 {
-            let mut req = PutRequest::default();
-            req.set_key(format!("k{}", round % 7).into_bytes());
-            req.set_value(vec![b'v'; value]);
+            let req = requests::put(format!("k{}", round % 7), vec![b'v'; value]);
             let (changes, _) = disk.state.plan_put(&req).unwrap();
             disk.commit(changes);
             if let Some(revision) = disk.state.compaction_due() {

@@ -17,7 +17,7 @@ use kvproto_messages::mvccpb::{Event_EventType, KeyValue};
 use runtime::VirtualClock;
 
 use super::disk::Disk;
-use crate::{EtcdChange, EtcdLimits, EtcdResult, KeyRange, WatchFilter};
+use crate::{EtcdChange, EtcdLimits, EtcdResult, KeyRange, WatchFilter, requests};
 
 struct Line<'a> {
     command: &'a str,
@@ -57,9 +57,7 @@ impl<'a> Line<'a> {
     }
 
     fn put(&self) -> PutRequest {
-        let mut req = PutRequest::default();
-        req.set_key(self.bytes("key"));
-        req.set_value(self.bytes("value"));
+        let mut req = requests::put(self.bytes("key"), self.bytes("value"));
         req.set_lease(self.number("lease"));
         req.set_prev_kv(self.flag("prev"));
         req.set_ignore_value(self.flag("ignore-value"));
@@ -68,17 +66,14 @@ impl<'a> Line<'a> {
     }
 
     fn delete(&self) -> DeleteRangeRequest {
-        let mut req = DeleteRangeRequest::default();
-        req.set_key(self.bytes("key"));
+        let mut req = requests::delete(self.bytes("key"));
         req.set_range_end(self.bytes("end"));
         req.set_prev_kv(self.flag("prev"));
         req
     }
 
     fn range(&self) -> RangeRequest {
-        let mut req = RangeRequest::default();
-        req.set_key(self.bytes("key"));
-        req.set_range_end(self.bytes("end"));
+        let mut req = requests::range(self.bytes("key"), self.bytes("end"));
         req.set_revision(self.number("rev"));
         req.set_limit(self.number("limit"));
         req.set_keys_only(self.flag("keys-only"));

@@ -93,6 +93,12 @@ impl World {
         world
     }
 
+    fn after_first_run() -> World {
+        let world = World::bootstrapped();
+        world.pass(11 * SECOND);
+        world
+    }
+
     fn mutate<R: Send + 'static>(
         &self,
         plan: impl FnOnce(&PdState) -> Result<(Vec<Change>, R)> + Send + 'static,
@@ -111,7 +117,7 @@ impl World {
 
     /// How many seconds the safe point lies behind the clock, which timestamps may be ahead of.
     fn seconds_behind(&self) -> u64 {
-        let points = self.cluster.read(|state| state.gc().points(NULL_KEYSPACE));
+        let points = self.points();
         assert_eq!(points.txn, points.gc);
         let now = self.stepper.clock().unix_millis();
         (now - (points.gc >> 18)) / 1_000
@@ -138,8 +144,7 @@ impl World {
     }
 
     fn safe_point(&self) -> u64 {
-        self.cluster
-            .read(|state| state.gc().points(NULL_KEYSPACE).gc)
+        self.points().gc
     }
 
     /// The process ends without warning and starts anew.
@@ -168,8 +173,7 @@ fn the_safe_point_follows_the_clock_at_a_distance() {
 
 #[test]
 fn restarts_neither_delay_runs_nor_move_the_point_back() {
-    let mut world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let mut world = World::after_first_run();
     let mut last = world.safe_point();
     for _ in 0..30 {
         world = world.restart();
@@ -185,8 +189,7 @@ fn restarts_neither_delay_runs_nor_move_the_point_back() {
 
 #[test]
 fn versions_keep_their_life_time_when_timestamps_run_ahead() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let now = world.oracle.moment().ts;
     let two_hours_ahead = world.oracle.reset(now + (7_200_000 << 18), Reset::Near);
     world.stepper.block_on(two_hours_ahead).unwrap();
@@ -199,8 +202,7 @@ fn versions_keep_their_life_time_when_timestamps_run_ahead() {
 
 #[test]
 fn barriers_hold_it_until_they_run_out() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let now = world.oracle.moment();
     let barrier = Barrier {
         ts: world.safe_point() + 5,
@@ -223,8 +225,7 @@ fn barriers_hold_it_until_they_run_out() {
 
 #[test]
 fn gc_claim_is_permanent() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let before = world.safe_point();
     world.apply(Change::GcClaimed(true));
     world.pass(500 * SECOND);
@@ -239,8 +240,7 @@ fn gc_claim_is_permanent() {
 
 #[test]
 fn idle_gc_client_is_detected_and_gc_can_be_reclaimed() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     world.apply(Change::GcClaimed(true));
     world.pass(300 * SECOND);
     assert!((298..=300).contains(&world.reports.standstill().as_secs()));
@@ -253,8 +253,7 @@ fn idle_gc_client_is_detected_and_gc_can_be_reclaimed() {
 
 #[test]
 fn a_clock_that_jumps_does_not_run_ahead_of_the_timestamps() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let before = world.safe_point();
     // Back by a day: timestamps wait for the clock, and so does the safe point.
     world.stepper.virtual_clock().jump_unix(-86_000_000_000_000);
@@ -270,8 +269,7 @@ fn a_clock_that_jumps_does_not_run_ahead_of_the_timestamps() {
 
 #[test]
 fn a_forward_clock_jump_does_not_shorten_the_life_of_a_snapshot() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let (before, snapshot) = (world.safe_point(), world.oracle.moment().ts);
     world.stepper.virtual_clock().jump_unix(7_200_000_000_000);
     world.pass(58 * SECOND);
@@ -304,8 +302,7 @@ fn a_changed_schedule_is_followed() {
 
 #[test]
 fn locks_are_resolved_before_the_gc_safe_point_advances() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let start_ts = world.points().txn + (5_000 << 18);
     world.lock(start_ts, 1_000);
     let before = world.points();
@@ -333,8 +330,7 @@ fn locks_are_resolved_before_the_gc_safe_point_advances() {
 
 #[test]
 fn a_transaction_that_is_alive_holds_it_until_it_ends() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     let start_ts = world.points().txn + (5_000 << 18);
     world.lock(start_ts, 1 << 50);
     world.pass(100 * SECOND);
@@ -357,8 +353,7 @@ fn a_transaction_that_is_alive_holds_it_until_it_ends() {
 
 #[test]
 fn run_interrupted_by_a_crash_resumes_at_restart() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     world.stores.state.lock().dead_store = Some(1);
     world.pass(15 * SECOND);
     let interrupted = world.points();
@@ -371,8 +366,7 @@ fn run_interrupted_by_a_crash_resumes_at_restart() {
 
 #[test]
 fn a_claim_in_the_middle_of_a_run_ends_it() {
-    let world = World::bootstrapped();
-    world.pass(11 * SECOND);
+    let world = World::after_first_run();
     world.stores.state.lock().dead_store = Some(1);
     world.pass(12 * SECOND);
     let before = world.points();

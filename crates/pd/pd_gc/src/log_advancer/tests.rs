@@ -1,7 +1,6 @@
 //! Single ticks of the advancer, on a PD in virtual time that has no stores.
 
 use engine_mem::MemEngine;
-use kvproto::etcdserverpb::DeleteRangeRequest;
 use pd_etcd::EtcdLimits;
 use pd_etcd::meta_store::{EngineMetaStore, MetaStore};
 use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
@@ -65,22 +64,13 @@ impl World {
     }
 
     fn put(&self, key: Vec<u8>, value: Vec<u8>) {
-        let mut request = PutRequest::default();
-        request.set_key(key);
-        request.set_value(value);
-
-        let plan = |state: &PdState| state.etcd().plan_put(&request);
-        let (changes, _) = self.advancer.cluster.read(plan).unwrap();
-        self.apply(changes.into_iter().map(Change::Etcd).collect());
+        let plan = |state: &PdState| etcd_writes::plan_put(state.etcd(), key, value);
+        self.apply(self.advancer.cluster.read(plan).unwrap());
     }
 
     fn delete(&self, key: Vec<u8>) {
-        let mut request = DeleteRangeRequest::default();
-        request.set_key(key);
-
-        let plan = |state: &PdState| state.etcd().plan_delete_range(&request);
-        let (changes, _) = self.advancer.cluster.read(plan).unwrap();
-        self.apply(changes.into_iter().map(Change::Etcd).collect());
+        let plan = |state: &PdState| etcd_writes::plan_delete(state.etcd(), key);
+        self.apply(self.advancer.cluster.read(plan).unwrap());
     }
 
     fn start_task(&self) {

@@ -4,12 +4,11 @@
 //! absent document: the defaults could undo what the operator has configured, such as five replicas
 //! or an eviction.
 
-use kvproto_messages::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use kvproto_messages::etcdserverpb::{PutRequest, RequestOp};
 use kvproto_messages::mvccpb::KeyValue;
 use pd_core::change::Change;
-use pd_etcd::EtcdState;
+use pd_core::etcd_writes;
+use pd_etcd::{EtcdState, requests};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -34,7 +33,7 @@ pub(crate) fn read_prefix<T: DeserializeOwned>(
     etcd: &EtcdState,
     prefix: &str,
 ) -> Result<Vec<(String, T)>> {
-    let response = etcd.range(&prefix_range(prefix))?;
+    let response = etcd.range(&requests::below(prefix))?;
 
     let mut documents = Vec::new();
     for entry in response.get_kvs() {
@@ -44,16 +43,6 @@ pub(crate) fn read_prefix<T: DeserializeOwned>(
         }
     }
     Ok(documents)
-}
-
-fn prefix_range(prefix: &str) -> RangeRequest {
-    // '0' follows '/'.
-    let end = prefix.trim_end_matches('/').to_owned() + "0";
-
-    let mut request = RangeRequest::default();
-    request.set_key(prefix.as_bytes().to_vec());
-    request.set_range_end(end.into_bytes());
-    request
 }
 
 /// Changes whenever a document under a prefix does: a put raises the revision, and a delete lowers
@@ -66,7 +55,7 @@ pub(crate) struct PrefixVersion {
 
 impl PrefixVersion {
     pub(crate) fn of(etcd: &EtcdState, prefix: &str) -> Result<PrefixVersion> {
-        let mut request = prefix_range(prefix);
+        let mut request = requests::below(prefix);
         request.set_keys_only(true);
         let response = etcd.range(&request)?;
 
@@ -79,39 +68,26 @@ impl PrefixVersion {
 }
 
 pub(crate) fn put(key: Vec<u8>, document: &Value) -> PutRequest {
-    let mut request = PutRequest::default();
-    request.set_key(key);
-    request.set_value(document.to_string().into_bytes());
-    request
+    requests::put(key, document.to_string())
 }
 
-/// Wraps a put for a transaction.
-pub fn put_op(put: PutRequest) -> RequestOp {
-    let mut operation = RequestOp::default();
-    operation.set_request_put(put);
-    operation
+pub(crate) fn put_op(key: Vec<u8>, document: &Value) -> RequestOp {
+    requests::put_op(put(key, document))
 }
 
 pub(crate) fn delete_op(key: Vec<u8>) -> RequestOp {
-    let mut delete = DeleteRangeRequest::default();
-    delete.set_key(key);
-
-    let mut operation = RequestOp::default();
-    operation.set_request_delete_range(delete);
-    operation
+    requests::delete_op(requests::delete(key))
 }
 
 /// Plans storing one document.
 pub fn plan_put(etcd: &EtcdState, key: Vec<u8>, document: &Value) -> Result<Vec<Change>> {
-    let (changes, _) = etcd.plan_put(&put(key, document))?;
-    Ok(changes.into_iter().map(Change::Etcd).collect())
+    Ok(etcd_writes::plan_put(etcd, key, document.to_string())?)
 }
 
 /// Plans `operations` as one transaction.
-pub fn plan_transaction(etcd: &EtcdState, operations: Vec<RequestOp>) -> Result<Vec<Change>> {
-    let mut request = TxnRequest::default();
-    request.set_success(operations.into());
-
-    let (changes, _) = etcd.plan_txn(&request)?;
-    Ok(changes.into_iter().map(Change::Etcd).collect())
+pub(crate) fn plan_transaction(
+    etcd: &EtcdState,
+    operations: Vec<RequestOp>,
+) -> Result<Vec<Change>> {
+    Ok(etcd_writes::plan_txn(etcd, operations)?)
 }

@@ -249,7 +249,7 @@ pub fn plan_writes(etcd: &EtcdState, cluster_id: u64, writes: &[RuleWrite]) -> R
         documents::read::<Rule>(etcd, &key)?;
 
         operations.push(match &write.rule {
-            Some(rule) => documents::put_op(documents::put(key, &json!(rule))),
+            Some(rule) => documents::put_op(key, &json!(rule)),
             None => documents::delete_op(key),
         });
     }

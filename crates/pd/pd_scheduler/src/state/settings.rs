@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use pd_core::change::Change;
-use pd_etcd::EtcdState;
+use pd_etcd::{EtcdState, requests};
 use serde_json::{Map, Value, json};
 
 pub use super::known_settings::MIN_RESOLVED_INTERVAL;
@@ -208,7 +208,7 @@ pub fn plan_temporary(
     let puts = overrides.iter().map(|(name, value)| {
         let mut put = documents::put(ttl_key(cluster_id, name), value);
         put.set_lease(lease_id);
-        documents::put_op(put)
+        requests::put_op(put)
     });
     documents::plan_transaction(etcd, puts.collect())
 }

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_mem::MemEngine;
-use kvproto_messages::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use kvproto_messages::metapb::{Peer, Region, Store};
 use kvproto_messages::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
-use pd_core::Cluster;
 use pd_core::change::Change;
 use pd_core::state::PdState;
+use pd_core::{Cluster, etcd_writes};
 use pd_etcd::EtcdLimits;
 use pd_etcd::meta_store::EngineMetaStore;
-use pd_scheduler::{Contact, HeartbeatStream, OperatorRequest, Result, Scheduler, documents, run};
+use pd_scheduler::{Contact, HeartbeatStream, OperatorRequest, Result, Scheduler, run};
 use runtime::{Runtime, ShutdownTrigger, Stepper, shutdown_pair};
 use serde_json::json;
 
@@ -121,24 +120,14 @@ impl World {
 
     /// Writes a key as an etcd client does.
     pub(crate) fn put(&self, key: &str, value: &str) {
-        let mut request = PutRequest::default();
-        request.set_key(key.into());
-        request.set_value(value.into());
-
-        let operations = vec![documents::put_op(request)];
-        self.apply(|state| documents::plan_transaction(state.etcd(), operations))
+        self.apply(|state| Ok(etcd_writes::plan_put(state.etcd(), key, value)?))
             .unwrap();
     }
 
     /// Deletes a key as an etcd client does.
     pub(crate) fn delete(&self, key: &str) {
-        let mut request = DeleteRangeRequest::default();
-        request.set_key(key.into());
-
-        self.mutate(move |state| {
-            let (changes, _) = state.etcd().plan_delete_range(&request)?;
-            Ok(changes.into_iter().map(Change::Etcd).collect())
-        });
+        self.apply(|state| Ok(etcd_writes::plan_delete(state.etcd(), key)?))
+            .unwrap();
     }
 
     /// Sends the heartbeats of all stores and of the region.

@@ -8,7 +8,6 @@ mod scheduling;
 use std::collections::BTreeMap;
 
 use access::{Mode, POLICY_KEY, Policy};
-use kvproto_messages::etcdserverpb::RangeRequest;
 use kvproto_messages::keyspacepb::KeyspaceState;
 use kvproto_messages::metapb::Store;
 use pd_core::TSO_BOUND_KEY;
@@ -18,6 +17,7 @@ use pd_core::keyspaces::has_own_gc;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
 use pd_etcd::meta_store::parse_number;
+use pd_etcd::requests;
 use pd_scheduler::documents;
 use protobuf::Message;
 use serde::Serialize;
@@ -109,9 +109,7 @@ fn load(entries: &Entries) -> Result<(PdState, u64)> {
 
 fn dump_of(state: &PdState) -> Result<Dump> {
     // In etcd's notation, an end of `\0` means no end.
-    let mut all_keys = RangeRequest::default();
-    all_keys.set_key(vec![0]);
-    all_keys.set_range_end(vec![0]);
+    let all_keys = requests::range([0], [0]);
 
     let etcd = state.etcd();
     let response = etcd.range(&all_keys).map_err(pd_etcd::Error::from)?;

@@ -1,11 +1,10 @@
 //! What an export writes back after the cluster has changed under this project's PD.
 
 use access::POLICY_KEY;
-use kvproto_messages::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use pd_core::TSO_BOUND_KEY;
 use pd_core::change::Change;
 use pd_core::gc::{Barrier, NULL_KEYSPACE, Place, Points};
 use pd_core::state::PdState;
+use pd_core::{TSO_BOUND_KEY, etcd_writes};
 use pd_etcd::meta_store::{MetaBatch, number_value};
 use pd_scheduler::evictions::Evictions;
 use pd_scheduler::rules::RuleSet;
@@ -15,6 +14,11 @@ use serde_json::json;
 use test_case::test_case;
 
 use crate::sample::{CLUSTER_ID, NO_PAUSE, NOW, Sample, own, state_of};
+
+const A_MINUTE: Pause = Pause {
+    began_at: NOW,
+    now: NOW + 60,
+};
 
 /// The sample, and the metadata of the PD that has taken it over.
 struct TakenOver {
@@ -40,14 +44,7 @@ impl TakenOver {
     }
 
     fn put(&mut self, key: &str, value: &str) {
-        let mut put = PutRequest::default();
-        put.set_key(key.into());
-        put.set_value(value.into());
-
-        self.change(|state| {
-            let (changes, _) = state.etcd().plan_put(&put).unwrap();
-            changes.into_iter().map(Change::Etcd).collect()
-        });
+        self.change(|state| etcd_writes::plan_put(state.etcd(), key, value).unwrap());
     }
 
     fn export(&self, pause: Pause) -> Export {
@@ -96,12 +93,8 @@ fn round_trip_changes_no_metadata() {
 #[test]
 fn undone_takeover_gives_the_pause_back_to_services() {
     let sample = Sample::load();
-    let a_minute = Pause {
-        began_at: NOW,
-        now: NOW + 60,
-    };
 
-    let writes = a_minute.extend_services(&sample.dump()).unwrap();
+    let writes = A_MINUTE.extend_services(&sample.dump()).unwrap();
 
     for (service_id, added_seconds) in [("log-backup-coordinator", 60), ("gc_worker", 0)] {
         let key = own(&format!("gc/safe_point/service/{service_id}"));
@@ -145,12 +138,8 @@ fn keys_of_clients_follow_their_puts_and_deletions() {
     let mut taken_over = TakenOver::new();
     taken_over.put("/tidb/cdc/default/default/changefeed/info/new", "{}");
 
-    let mut deletion = DeleteRangeRequest::default();
-    deletion.set_key("/tidb/br-stream/info/l".into());
-    taken_over.change(|state| {
-        let (changes, _) = state.etcd().plan_delete_range(&deletion).unwrap();
-        changes.into_iter().map(Change::Etcd).collect()
-    });
+    let task = "/tidb/br-stream/info/l";
+    taken_over.change(|state| etcd_writes::plan_delete(state.etcd(), task).unwrap());
 
     let returned = taken_over.hand_back(NO_PAUSE);
 
@@ -159,7 +148,7 @@ fn keys_of_clients_follow_their_puts_and_deletions() {
             .get("/tidb/cdc/default/default/changefeed/info/new")
             .is_some()
     );
-    assert!(returned.get("/tidb/br-stream/info/l").is_none());
+    assert!(returned.get(task).is_none());
     assert!(returned.get("/pd/cluster_id").is_some());
     assert!(returned.get(&own("store_settings")).is_none());
 }
@@ -252,11 +241,7 @@ fn new_keyspace_and_safe_points_are_written() {
         changes
     });
 
-    let a_minute = Pause {
-        began_at: NOW,
-        now: NOW + 60,
-    };
-    let returned = taken_over.hand_back(a_minute);
+    let returned = taken_over.hand_back(A_MINUTE);
     let text = |name: &str| returned.get(&own(name)).unwrap().get_value();
 
     assert_eq!(text("keyspaces/id/logs"), b"500");

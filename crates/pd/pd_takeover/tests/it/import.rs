@@ -1,12 +1,12 @@
 //! What an import carries over, what it names, and what stops it.
 
-use kvproto_messages::etcdserverpb::RangeRequest;
 use kvproto_messages::keyspacepb::KeyspaceMeta;
 use kvproto_messages::metapb::StoreState;
 use pd_core::change::Change;
 use pd_core::gc::{FOREVER, Moment, NULL_KEYSPACE, Place, Points};
 use pd_core::{TSO_BOUND_KEY, resource_groups};
 use pd_etcd::meta_store::parse_number;
+use pd_etcd::requests;
 use pd_scheduler::evictions::Evictions;
 use pd_scheduler::rules::RuleSet;
 use pd_scheduler::schedulers::Schedulers;
@@ -162,8 +162,7 @@ fn lasting_keys_keep_their_revisions_and_leased_ones_are_dropped() {
     assert_eq!(etcd.get(leased.as_bytes()), None);
 
     // A watch that has seen the whole dump would continue here.
-    let mut next_revision = RangeRequest::default();
-    next_revision.set_key(task.into());
+    let mut next_revision = requests::range(task, "");
     next_revision.set_revision(REVISION + 1);
     assert!(etcd.revision() > REVISION + 1);
     assert!(etcd.range(&next_revision).is_err());

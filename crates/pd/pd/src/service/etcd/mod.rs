@@ -72,13 +72,6 @@ impl Shared {
         header
     }
 
-    fn check_running(&self) -> Result<()> {
-        if self.stop.is_triggered() {
-            return Err(Error::Stopped);
-        }
-        Ok(())
-    }
-
     /// Reads the etcd store. The observed state is on disk when this returns.
     pub(super) async fn read_etcd<R>(
         &self,

@@ -204,8 +204,7 @@ impl State {
     }
 
     fn split_at(&mut self, key: Vec<u8>) {
-        let inside =
-            |region: &FakeRegion| region.start < key && (region.end.is_empty() || key < region.end);
+        let inside = |region: &FakeRegion| region.contains(&key) && region.start != key;
         let Some(at) = self.regions.iter().position(inside) else {
             return;
         };
@@ -285,10 +284,14 @@ impl FakeRegion {
         }
     }
 
+    fn contains(&self, encoded_key: &[u8]) -> bool {
+        self.start.as_slice() <= encoded_key
+            && (self.end.is_empty() || encoded_key < self.end.as_slice())
+    }
+
     fn check(&self, key: &[u8]) {
         let key = encoded(key);
-        let inside = self.start <= key && (self.end.is_empty() || key < self.end);
-        assert!(inside, "{key:?} is not in {self:?}");
+        assert!(self.contains(&key), "{key:?} is not in {self:?}");
     }
 }
 
@@ -337,8 +340,7 @@ fn scan(state: &State, region: &FakeRegion, request: &ScanLockRequest) -> ScanLo
     let mut found = Vec::new();
     let mut count = 0;
     for (key, locks) in &state.locks {
-        let location = encoded(key);
-        let inside = region.start <= location && (region.end.is_empty() || location < region.end);
+        let inside = region.contains(&encoded(key));
         let is_requested = request.get_start_key() <= key.as_slice()
             && (request.get_end_key().is_empty() || key.as_slice() < request.get_end_key());
         let old = |lock: &&FakeLock| lock.start_ts <= request.get_max_version();
@@ -576,9 +578,7 @@ impl PlacementDriver for FakeStores {
 
     fn region(&self, key: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
         let state = self.state.lock();
-        let contains_key = |region: &&FakeRegion| {
-            region.start <= key && (region.end.is_empty() || key < region.end)
-        };
+        let contains_key = |region: &&FakeRegion| region.contains(&key);
 
         let route = match state.known_to_pd.iter().find(contains_key) {
             Some(region) => Ok(region.route()),

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvproto_messages::etcdserverpb::{RequestOp, TxnRequest};
+use kvproto_messages::etcdserverpb::RequestOp;
 use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
-use pd_etcd::EtcdState;
+use pd_etcd::{EtcdState, requests};
 use placement::{RuleRole, Store};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -323,7 +323,7 @@ pub fn plan_edit(
         if document != Stored::of(old_bundle.clone()) {
             let key = (prefix(cluster_id) + &hex::encode(group_id)).into_bytes();
             operations.push(match document {
-                Some(document) => documents::put_op(documents::put(key, &json!(document))),
+                Some(document) => documents::put_op(key, &json!(document)),
                 None => documents::delete_op(key),
             });
         }
@@ -332,16 +332,8 @@ pub fn plan_edit(
 
     // Nested transactions raise the limit on the number of operations.
     let chunks = operations.chunks(etcd.limits().txn_operations_max / 2);
-    documents::plan_transaction(etcd, chunks.map(nested_transaction).collect())
-}
-
-fn nested_transaction(operations: &[RequestOp]) -> RequestOp {
-    let mut transaction = TxnRequest::default();
-    transaction.set_success(operations.into());
-
-    let mut operation = RequestOp::default();
-    operation.set_request_txn(transaction);
-    operation
+    let nested = chunks.map(|chunk| requests::txn_op(requests::txn(chunk.to_vec())));
+    documents::plan_transaction(etcd, nested.collect())
 }
 
 /// Returns the write that makes the replication settings state the rule `default`.
@@ -355,6 +347,6 @@ fn put_settings(etcd: &EtcdState, cluster_id: u64, default: &RuleSpec) -> Result
         overrides.insert(format!("replication.{name}"), value);
     }
 
-    let put = documents::put(settings::document_key(cluster_id), &json!(overrides));
-    Ok(documents::put_op(put))
+    let key = settings::document_key(cluster_id);
+    Ok(documents::put_op(key, &json!(overrides)))
 }
