@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{
-    CallOption, ChannelBuilder, Client, MethodType, RpcStatus, RpcStatusCode, WriteFlags,
-};
+use grpcio::{CallOption, Client, MethodType, RpcStatus, RpcStatusCode, WriteFlags};
 use kvproto::pdpb;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
@@ -22,7 +20,6 @@ use test_support::sample;
 use test_support::spoil::spoil;
 use test_support::varint::varint;
 
-use crate::http::request;
 use crate::world::World;
 
 /// Panics on PD's threads, whichever test caused them.
@@ -74,11 +71,8 @@ impl Scene {
     fn new() -> Scene {
         count_panics();
         let world = World::bootstrapped();
-        let channel = ChannelBuilder::new(world.env.clone()).connect(&world.address);
-        Scene {
-            world,
-            client: Client::new(channel),
-        }
+        let client = Client::new(world.channel());
+        Scene { world, client }
     }
 
     /// A message in which every field is there, meant for this cluster.
@@ -139,11 +133,9 @@ impl Scene {
     fn serves(&self) {
         let before = crate::streams::timestamp(&self.world);
         assert!(crate::streams::timestamp(&self.world) > before);
-        let mut region = pdpb::GetRegionRequest::default();
-        region.set_header(self.world.header());
-        let found = self.world.pd.get_region(&region).unwrap();
-        assert!(!found.get_header().has_error(), "{found:?}");
-        let ping = request(&self.world.address, "GET", "/pd/api/v1/ping", "");
+        let region = request!(self.world, pdpb::GetRegionRequest);
+        granted!(self.world, self.world.pd.get_region(&region));
+        let ping = self.world.http("GET", "/pd/api/v1/ping", "");
         assert_eq!(ping.0, 200);
         assert_eq!(PANICS.load(Ordering::SeqCst), 0);
     }
@@ -334,7 +326,7 @@ fn junk_on_every_route_gets_a_response() {
             part => part,
         });
         let path = parts.collect::<Vec<_>>().join("/") + &query;
-        let (status, response) = request(&scene.world.address, method, &path, &body);
+        let (status, response) = scene.world.http(method, &path, &body);
         prop_assert!(
             (200..=500).contains(&status),
             "{method} {path} {body}: {status} {response}"

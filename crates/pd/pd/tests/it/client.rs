@@ -12,20 +12,41 @@ use txn_types::TimeStamp;
 
 use crate::world::{World, heartbeat, region, store};
 
-fn connect(world: &World) -> RpcClient {
+fn connect(world: &World, config: Config) -> Result<RpcClient, Error> {
+    let env = Arc::clone(&world.env);
+    let client = RpcClient::connect(config, Security::disabled(), env, &world.runtime);
+    block_on(client)
+}
+
+fn client_of(world: &World) -> RpcClient {
     let config = Config::new(vec![format!("http://{}", world.address)]);
-    block_on(RpcClient::connect(
-        config,
-        Security::disabled(),
-        Arc::clone(&world.env),
-        &world.runtime,
-    ))
-    .unwrap()
+    connect(world, config).unwrap()
+}
+
+/// Sends a heartbeat of term 3, and waits until the server has received it.
+fn open_heartbeat_stream(world: &World, client: &RpcClient) {
+    client
+        .region_heartbeat(heartbeat(region(2, "", "", 5), 3))
+        .unwrap();
+
+    eventually(world, async || {
+        let found = client.get_region_by_id(2).await.unwrap().unwrap();
+        found.region.get_region_epoch().get_version() == 5
+    });
+}
+
+fn count_reconnects(client: &RpcClient) -> Arc<AtomicUsize> {
+    let reconnects = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&reconnects);
+    client.handle_reconnect(Arc::new(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }));
+    reconnects
 }
 
 fn bootstrapped() -> (World, RpcClient) {
     let world = World::new();
-    let client = connect(&world);
+    let client = client_of(&world);
     block_on(client.bootstrap_cluster(store(1), region(2, "", "", 1))).unwrap();
     (world, client)
 }
@@ -131,7 +152,7 @@ fn every_call_makes_its_way() {
 #[test]
 fn timestamps_of_concurrent_callers_are_unique() {
     let world = World::new();
-    let client = connect(&world);
+    let client = client_of(&world);
     block_on(async {
         let asks = (0..2_000u32).map(|n| {
             let count = 1 + n % 7;
@@ -153,19 +174,8 @@ fn timestamps_of_concurrent_callers_are_unique() {
 #[test]
 fn a_restart_is_survived_by_calls_timestamps_and_heartbeats() {
     let (mut world, client) = bootstrapped();
-    let reconnects = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&reconnects);
-    client.handle_reconnect(Arc::new(move || {
-        counter.fetch_add(1, Ordering::Relaxed);
-    }));
-    client
-        .region_heartbeat(heartbeat(region(2, "", "", 5), 3))
-        .unwrap();
-    let reported = async |client: &RpcClient| {
-        let found = client.get_region_by_id(2).await.unwrap().unwrap();
-        found.region.get_region_epoch().get_version() == 5
-    };
-    eventually(&world, async || reported(&client).await);
+    let reconnects = count_reconnects(&client);
+    open_heartbeat_stream(&world, &client);
     let mut highest = block_on(client.get_tso(5)).unwrap();
     for _ in 0..2 {
         // The client must resend the heartbeat data that a crash loses (the term).
@@ -174,8 +184,7 @@ fn a_restart_is_survived_by_calls_timestamps_and_heartbeats() {
         assert!(next > highest, "{next:?} after {highest:?}");
         highest = next;
         assert!(block_on(client.is_bootstrapped()).unwrap());
-        let mut old_term = heartbeat(region(2, "", "", 5), 2);
-        old_term.set_header(world.header());
+        let old_term = world.heartbeat(region(2, "", "", 5), 2);
         // Only a server that has received term 3 again rejects term 2.
         eventually(&world, async || {
             use futures::{SinkExt as _, StreamExt as _};
@@ -198,17 +207,8 @@ fn with_open_stream(world: &World, backoff: Duration) -> RpcClient {
     config.retry_interval = backoff;
     config.retry_interval_max = backoff;
 
-    let env = Arc::clone(&world.env);
-    let client = RpcClient::connect(config, Security::disabled(), env, &world.runtime);
-    let client = block_on(client).unwrap();
-
-    client
-        .region_heartbeat(heartbeat(region(2, "", "", 5), 3))
-        .unwrap();
-    eventually(world, async || {
-        let found = client.get_region_by_id(2).await.unwrap().unwrap();
-        found.region.get_region_epoch().get_version() == 5
-    });
+    let client = connect(world, config).unwrap();
+    open_heartbeat_stream(world, &client);
     client
 }
 
@@ -230,12 +230,7 @@ fn restart_after_a_failed_search_is_reported_as_a_reconnect() {
 
     // The server returns during the backoff that follows the first search.
     let client = with_open_stream(&world, Duration::from_secs(1));
-
-    let reconnects = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&reconnects);
-    client.handle_reconnect(Arc::new(move || {
-        counter.fetch_add(1, Ordering::Relaxed);
-    }));
+    let reconnects = count_reconnects(&client);
 
     // Hang up on the first search.
     world.stop();
@@ -252,22 +247,11 @@ fn unreachable_endpoints_are_reported() {
     let world = World::new();
     let mut config = Config::new(vec!["127.0.0.1:1".to_owned(), world.address.clone()]);
     // One good endpoint is enough.
-    let client = block_on(RpcClient::connect(
-        config.clone(),
-        Security::disabled(),
-        Arc::clone(&world.env),
-        &world.runtime,
-    ));
+    let client = connect(&world, config.clone());
     assert_eq!(client.unwrap().cluster_id(), world.cluster_id);
     config.endpoints.pop();
     config.connect_timeout = Duration::from_millis(300);
-    let unreachable_client = block_on(RpcClient::connect(
-        config,
-        Security::disabled(),
-        Arc::clone(&world.env),
-        &world.runtime,
-    ));
-    let Err(Error::Unreachable { endpoints, .. }) = unreachable_client.map(drop) else {
+    let Err(Error::Unreachable { endpoints, .. }) = connect(&world, config).map(drop) else {
         panic!("connected");
     };
     assert_eq!(endpoints, ["127.0.0.1:1"]);

@@ -1,23 +1,14 @@
 //! Data that clients store in PD and share: the global configuration, meta storage and
 //! resource groups.
 
-use std::sync::Arc;
-
 use futures::StreamExt as _;
 use futures::executor::block_on;
-use grpcio::{ChannelBuilder, RpcStatusCode};
+use grpcio::RpcStatusCode;
 use kvproto::pdpb::ErrorType;
 use kvproto::{meta_storagepb, pdpb, resource_manager};
 use protobuf::Message as _;
 
-use crate::world::World;
-
-fn code<T: std::fmt::Debug>(result: grpcio::Result<T>) -> RpcStatusCode {
-    match result {
-        Err(grpcio::Error::RpcFailure(status)) => status.code(),
-        other => panic!("{other:?}"),
-    }
-}
+use crate::world::{World, code};
 
 fn change(name: &str, value: &str) -> pdpb::GlobalConfigItem {
     let mut item = pdpb::GlobalConfigItem::default();
@@ -83,8 +74,7 @@ fn the_global_configuration_is_stored_loaded_and_watched() {
 }
 
 fn meta(world: &World) -> meta_storagepb::MetaStorageClient {
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    meta_storagepb::MetaStorageClient::new(channel)
+    meta_storagepb::MetaStorageClient::new(world.channel())
 }
 
 fn meta_header(cluster_id: u64) -> meta_storagepb::RequestHeader {
@@ -251,8 +241,7 @@ fn controllers_find_their_settings_from_the_first_start_on() {
 #[test]
 fn missing_resource_group_error_has_the_text_that_clients_match() {
     let world = World::new();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = resource_manager::ResourceManagerClient::new(channel);
+    let client = resource_manager::ResourceManagerClient::new(world.channel());
     let mut get = resource_manager::GetResourceGroupRequest::default();
     get.set_resource_group_name("x".to_owned());
     let response = client.get_resource_group(&get).unwrap();
@@ -263,12 +252,7 @@ fn missing_resource_group_error_has_the_text_that_clients_match() {
 #[test]
 fn resource_groups_are_kept() {
     let mut world = World::new();
-    let connect = |world: &World| {
-        let channel = ChannelBuilder::new(Arc::clone(&world.env))
-            .use_local_subchannel_pool(true)
-            .connect(&world.address);
-        resource_manager::ResourceManagerClient::new(channel)
-    };
+    let connect = |world: &World| resource_manager::ResourceManagerClient::new(world.channel());
     let client = connect(&world);
     let list = resource_manager::ListResourceGroupsRequest::default();
     let groups = client.list_resource_groups(&list).unwrap().take_groups();

@@ -1,20 +1,12 @@
 //! How an operator learns of a stored document that does not parse, and repairs it.
 
-use std::sync::Arc;
-
-use grpcio::ChannelBuilder;
-use kvproto::etcdserverpb::{DeleteRangeRequest, KvClient, PutRequest, RangeRequest};
+use kvproto::etcdserverpb::KvClient;
+use pd_etcd::requests;
 use test_case::test_case;
 
-use crate::http::request;
 use crate::world::World;
 
 const TRUNCATED: &[u8] = b"{\"1\": ";
-
-fn etcd_client(world: &World) -> KvClient {
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).use_local_subchannel_pool(true);
-    KvClient::new(channel.connect(&world.address))
-}
 
 #[test_case("config", "config", r#"{"max-replicas": 5}"#)]
 #[test_case("store_settings", "stores/limit", r#"{"rate": 7}"#)]
@@ -34,39 +26,31 @@ fn a_corrupt_document_is_reported_and_kept(name: &str, route: &str, body: &str) 
     let route = format!("/pd/api/v1/{route}");
     let remedy = format!("etcdctl del {key}");
 
-    let mut put = PutRequest::default();
-    put.set_key(key.clone().into());
-    put.set_value(TRUNCATED.to_vec());
-    etcd_client(&world).put(&put).unwrap();
+    let put = requests::put(key.clone(), TRUNCATED);
+    KvClient::new(world.channel()).put(&put).unwrap();
 
     // PD still starts, and clients still find it.
     world.restart();
-    let etcd = etcd_client(&world);
-    assert_eq!(
-        request(&world.address, "GET", "/pd/api/v1/members", "").0,
-        200
-    );
+    let etcd = KvClient::new(world.channel());
+    assert_eq!(world.http("GET", "/pd/api/v1/members", "").0, 200);
 
-    let health = || request(&world.address, "GET", "/pd/api/v1/cluster/health", "").1;
+    let health = || world.http("GET", "/pd/api/v1/cluster/health", "").1;
     let report = health();
     assert!(report.contains("document_corrupt"), "{report}");
     assert!(report.contains(&remedy), "{report}");
 
-    let (status, text) = request(&world.address, "POST", &route, body);
+    let (status, text) = world.http("POST", &route, body);
     assert_eq!(status, 500, "{text}");
     assert!(text.contains(&remedy), "{text}");
 
-    let mut get = RangeRequest::default();
-    get.set_key(key.clone().into());
+    let get = requests::range(key.clone(), "");
     assert_eq!(
         etcd.range(&get).unwrap().get_kvs()[0].get_value(),
         TRUNCATED
     );
 
-    let mut delete = DeleteRangeRequest::default();
-    delete.set_key(key.into());
-    etcd.delete_range(&delete).unwrap();
+    etcd.delete_range(&requests::delete(key)).unwrap();
 
     assert!(!health().contains("document_corrupt"));
-    assert_eq!(request(&world.address, "POST", &route, body).0, 200);
+    assert_eq!(world.http("POST", &route, body).0, 200);
 }

@@ -1,38 +1,15 @@
 //! `rpc_table` against the wire: every RPC is called, and responds as the table says.
 
-use std::sync::Arc;
-
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{
-    CallOption, ChannelBuilder, Client, Marshaller, Method, MethodType, RpcStatusCode, WriteFlags,
-};
+use grpcio::{CallOption, Client, MethodType, RpcStatusCode, WriteFlags};
+use test_support::bytes_rpc;
 
 use crate::world::World;
 
-/// The empty message, whatever its type.
-fn encode(_: &Vec<u8>, _: &mut grpcio::GrpcSlice) -> grpcio::Result<()> {
-    Ok(())
-}
-
-fn decode(_: grpcio::MessageReader) -> grpcio::Result<Vec<u8>> {
-    Ok(Vec::new())
-}
-
 /// On the wire all shapes are alike: messages there, messages back, a status.
-fn call(client: &Client, path: &'static str) -> Option<RpcStatusCode> {
-    let method = Method {
-        ty: MethodType::Duplex,
-        name: path,
-        req_mar: Marshaller {
-            ser: encode,
-            de: decode,
-        },
-        resp_mar: Marshaller {
-            ser: encode,
-            de: decode,
-        },
-    };
+fn call(client: &Client, path: &str) -> Option<RpcStatusCode> {
+    let method = bytes_rpc::method(MethodType::Duplex, path);
     let (mut sink, mut responses) = client
         .duplex_streaming(&method, CallOption::default())
         .unwrap();
@@ -51,8 +28,7 @@ fn call(client: &Client, path: &'static str) -> Option<RpcStatusCode> {
 #[test]
 fn every_rpc_responds_as_the_table_says() {
     let world = World::bootstrapped();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = Client::new(channel);
+    let client = Client::new(world.channel());
     for service in pd::rpc_table::services() {
         for rpc in &service.rpcs {
             // It follows everything from the present on, so it has nothing to say here.
@@ -61,7 +37,7 @@ fn every_rpc_responds_as_the_table_says() {
                 continue;
             }
             let path = format!("/{}/{}", service.name, rpc.name);
-            let status = call(&client, Box::leak(path.clone().into_boxed_str()));
+            let status = call(&client, &path);
             let live = status != Some(RpcStatusCode::UNIMPLEMENTED);
             assert_eq!(live, rpc.live, "{path}");
         }

@@ -1,33 +1,51 @@
 //! The less central RPCs (GC, keyspaces, region ranges, scatter): their responses and errors.
 
-use std::sync::Arc;
-
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{CallOption, ChannelBuilder, MetadataBuilder, RpcStatusCode, WriteFlags};
+use grpcio::{CallOption, MetadataBuilder, RpcStatusCode, WriteFlags};
 use kvproto::keyspacepb::KeyspaceState;
 use kvproto::pdpb::ErrorType;
 use kvproto::{keyspacepb, metapb, pdpb};
+use serde_json::json;
 use test_case::test_case;
 
-use crate::world::{World, region};
-
-fn code<T: std::fmt::Debug>(result: grpcio::Result<T>) -> RpcStatusCode {
-    match result {
-        Err(grpcio::Error::RpcFailure(status)) => status.code(),
-        other => panic!("{other:?}"),
-    }
-}
-
-fn keyspaces(world: &World) -> keyspacepb::KeyspaceClient {
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    keyspacepb::KeyspaceClient::new(channel)
-}
+use crate::keyspace_ids::create_keyspace;
+use crate::world::{World, code, region};
 
 fn scope(keyspace_id: u32) -> pdpb::KeyspaceScope {
     let mut scope = pdpb::KeyspaceScope::default();
     scope.set_keyspace_id(keyspace_id);
     scope
+}
+
+fn barrier(world: &World, id: &str, ts: u64, ttl: i64) -> pdpb::SetGCBarrierRequest {
+    request!(
+        world,
+        pdpb::SetGCBarrierRequest,
+        set_barrier_id(id.to_owned()),
+        set_barrier_ts(ts),
+        set_ttl_seconds(ttl)
+    )
+}
+
+fn global_barrier(world: &World, id: &str, ts: u64, ttl: i64) -> pdpb::SetGlobalGCBarrierRequest {
+    request!(
+        world,
+        pdpb::SetGlobalGCBarrierRequest,
+        set_barrier_id(id.to_owned()),
+        set_barrier_ts(ts),
+        set_ttl_seconds(ttl)
+    )
+}
+
+fn backup_safe_point(world: &World, ts: u64, ttl: i64) -> pdpb::UpdateServiceGCSafePointRequest {
+    request!(
+        world,
+        pdpb::UpdateServiceGCSafePointRequest,
+        set_service_id(b"native_br".to_vec()),
+        set_safe_point(ts),
+        set_TTL(ttl)
+    )
 }
 
 fn gc_state(world: &World) -> pdpb::GCState {
@@ -47,25 +65,13 @@ fn advance(world: &World, target: u64) -> pdpb::AdvanceTxnSafePointResponse {
 #[test]
 fn safe_points_advance_within_barriers_and_survive() {
     let mut world = World::bootstrapped();
-    let set = request!(
-        world,
-        pdpb::SetGCBarrierRequest,
-        set_barrier_id("cdc".to_owned()),
-        set_barrier_ts(300),
-        set_ttl_seconds(i64::MAX)
-    );
+    let set = barrier(&world, "cdc", 300, i64::MAX);
     let info = granted!(world, world.pd.set_gc_barrier(&set)).take_new_barrier_info();
     assert_eq!(
         (info.get_barrier_ts(), info.get_ttl_seconds()),
         (300, i64::MAX)
     );
-    let global = request!(
-        world,
-        pdpb::SetGlobalGCBarrierRequest,
-        set_barrier_id("br".to_owned()),
-        set_barrier_ts(250),
-        set_ttl_seconds(3600)
-    );
+    let global = global_barrier(&world, "br", 250, 3600);
     granted!(world, world.pd.set_global_gc_barrier(&global));
     let advanced = advance(&world, 400);
     assert_eq!(advanced.get_new_txn_safe_point(), 250);
@@ -129,30 +135,15 @@ fn safe_points_advance_within_barriers_and_survive() {
 fn barriers_live_as_long_as_requested_whatever_timestamps_do() {
     let world = World::bootstrapped();
     let now = crate::streams::timestamp(&world);
-    let set = request!(
-        world,
-        pdpb::SetGCBarrierRequest,
-        set_barrier_id("backup".to_owned()),
-        set_barrier_ts(now),
-        set_ttl_seconds(3600)
-    );
+    let set = barrier(&world, "backup", now, 3600);
     let info = granted!(world, world.pd.set_gc_barrier(&set)).take_new_barrier_info();
     assert_eq!(info.get_ttl_seconds(), 3600);
-    let service = request!(
-        world,
-        pdpb::UpdateServiceGCSafePointRequest,
-        set_service_id(b"native_br".to_vec()),
-        set_safe_point(now),
-        set_TTL(3600)
-    );
+    let service = backup_safe_point(&world, now, 3600);
     granted!(world, world.pd.update_service_gc_safe_point(&service));
 
     let body = format!("{{\"tso\":\"{}\"}}", now + (7_200_000 << 18));
     let path = "/pd/api/v1/admin/reset-ts";
-    assert_eq!(
-        crate::http::request(&world.address, "POST", path, &body).0,
-        200
-    );
+    assert_eq!(world.http("POST", path, &body).0, 200);
 
     assert_eq!(gc_state(&world).get_gc_barriers().len(), 1);
     let advanced = advance(&world, now + 5);
@@ -174,12 +165,8 @@ fn barriers_live_as_long_as_requested_whatever_timestamps_do() {
 #[test]
 fn late_backup_gets_the_highest_keyspace_safe_point() {
     let world = World::bootstrapped();
-    let body = "{\"name\":\"own\",\"config\":{\"gc_management_type\":\"keyspace_level\"}}";
-    let path = "/pd/api/v2/keyspaces";
-    let (status, text) = crate::http::request(&world.address, "POST", path, body);
-    assert_eq!(status, 200, "{text}");
-    let made: serde_json::Value = serde_json::from_str(&text).unwrap();
-    let id = u32::try_from(made["id"].as_u64().unwrap()).unwrap();
+    let definition = json!({"name": "own", "config": {"gc_management_type": "keyspace_level"}});
+    let id = u32::try_from(create_keyspace(&world, &definition)).unwrap();
     let request = request!(
         world,
         pdpb::AdvanceTxnSafePointRequest,
@@ -188,13 +175,7 @@ fn late_backup_gets_the_highest_keyspace_safe_point() {
     );
     granted!(world, world.pd.advance_txn_safe_point(&request));
     let backup = |safe_point: u64| {
-        let request = request!(
-            world,
-            pdpb::UpdateServiceGCSafePointRequest,
-            set_service_id(b"native_br".to_vec()),
-            set_safe_point(safe_point),
-            set_TTL(300)
-        );
+        let request = backup_safe_point(&world, safe_point, 300);
         granted!(world, world.pd.update_service_gc_safe_point(&request)).get_min_safe_point()
     };
     assert_eq!(backup(100), 200, "above its own: rejected");
@@ -228,20 +209,8 @@ fn bad_targets_are_rejected(keyspace_id: Option<u32>, target: u64, (kind, words)
 fn bad_barriers_are_rejected(id: &str, ts: u64, ttl: i64, words: &str) {
     let world = World::bootstrapped();
     advance(&world, 100);
-    let one = request!(
-        world,
-        pdpb::SetGCBarrierRequest,
-        set_barrier_id(id.to_owned()),
-        set_barrier_ts(ts),
-        set_ttl_seconds(ttl)
-    );
-    let all = request!(
-        world,
-        pdpb::SetGlobalGCBarrierRequest,
-        set_barrier_id(id.to_owned()),
-        set_barrier_ts(ts),
-        set_ttl_seconds(ttl)
-    );
+    let one = barrier(&world, id, ts, ttl);
+    let all = global_barrier(&world, id, ts, ttl);
     for (kind, text) in [
         rejected!(world.pd.set_gc_barrier(&one)),
         rejected!(world.pd.set_global_gc_barrier(&all)),
@@ -257,12 +226,7 @@ fn bad_barriers_are_rejected(id: &str, ts: u64, ttl: i64, words: &str) {
 #[test]
 fn barrier_ids_are_bounded_and_keyspace_identities_rejected() {
     let world = World::bootstrapped();
-    let mut request = request!(
-        world,
-        pdpb::SetGCBarrierRequest,
-        set_barrier_id("x".repeat(1 << 20)),
-        set_ttl_seconds(1)
-    );
+    let mut request = barrier(&world, &"x".repeat(1 << 20), 0, 1);
     let (_, text) = rejected!(world.pd.set_gc_barrier(&request));
     assert!(text.contains("1048576 bytes") && text.len() < 200);
     request.mut_keyspace_scope().mut_keyspace_identity();
@@ -343,7 +307,8 @@ fn unknown_stores_have_resolved_nothing() {
             set_store_id(store_id),
             set_min_resolved_ts(5)
         );
-        let (_, text) = rejected!(world.pd.report_min_resolved_ts(&report));
+        let response = world.pd.report_min_resolved_ts(&report).unwrap();
+        let text = response.get_header().get_error().get_message();
         assert_eq!(text.is_empty(), expected.is_none(), "{text}");
         assert!(text.contains(expected.unwrap_or_default()));
     }
@@ -382,20 +347,11 @@ fn region_ranges_are_scanned_and_holes_reported() {
     block_on(async {
         let (mut sink, mut responses) = world.pd.region_heartbeat().unwrap();
         for (half, term) in [(region(2, "", "m", 2), 6), (region(2, "", "", 1), 6)] {
-            let mut heartbeat = crate::world::heartbeat(half, term);
-            heartbeat.set_header(world.header());
+            let heartbeat = world.heartbeat(half, term);
             sink.send((heartbeat, WriteFlags::default())).await.unwrap();
         }
         // The second is stale and gets a response; by then the first has been applied.
-        assert!(
-            responses
-                .next()
-                .await
-                .unwrap()
-                .unwrap()
-                .get_header()
-                .has_error()
-        );
+        rejected!(responses.next().await.unwrap());
     });
     scan.set_ranges(vec![range("a", "z")].into());
     let kind = ErrorType::REGIONS_NOT_CONTAIN_ALL_KEY_RANGE;
@@ -496,7 +452,7 @@ fn single_splits_are_prepared_and_reported() {
 #[test]
 fn keyspaces_change_their_state_and_are_watched() {
     let world = World::bootstrapped();
-    let client = keyspaces(&world);
+    let client = keyspacepb::KeyspaceClient::new(world.channel());
     block_on(async {
         let watch = request!(world, keyspacepb::WatchKeyspacesRequest);
         let mut received = client.watch_keyspaces(&watch).unwrap();

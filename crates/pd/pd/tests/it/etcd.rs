@@ -2,7 +2,7 @@
 
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{ChannelBuilder, ClientDuplexReceiver, RpcStatusCode, StreamingCallSink, WriteFlags};
+use grpcio::{ClientDuplexReceiver, RpcStatusCode, StreamingCallSink, WriteFlags};
 use kvproto::etcdserverpb::{
     ClusterClient, CompactionRequest, Compare, Compare_CompareTarget, KvClient, LeaseGrantRequest,
     LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -11,9 +11,9 @@ use kvproto::etcdserverpb::{
 };
 use kvproto::mvccpb::Event_EventType;
 use kvproto::pdpb;
-use pd_etcd::EtcdLimits;
+use pd_etcd::{EtcdLimits, requests};
 
-use crate::world::World;
+use crate::world::{World, code, failure};
 
 type LeaseClient = kvproto::etcdserverpb::LeaseClient;
 
@@ -21,19 +21,15 @@ struct Etcd {
     kv: KvClient,
     lease: LeaseClient,
     watch: WatchClient,
-    channel: grpcio::Channel,
 }
 
 impl Etcd {
     fn of(world: &World) -> Etcd {
-        let channel = ChannelBuilder::new(world.env.clone())
-            .use_local_subchannel_pool(true)
-            .connect(&world.address);
+        let channel = world.channel();
         Etcd {
             kv: KvClient::new(channel.clone()),
             lease: LeaseClient::new(channel.clone()),
-            watch: WatchClient::new(channel.clone()),
-            channel,
+            watch: WatchClient::new(channel),
         }
     }
 
@@ -43,9 +39,7 @@ impl Etcd {
     }
 
     fn get(&self, key: &str) -> Option<String> {
-        let mut request = RangeRequest::default();
-        request.set_key(key.as_bytes().to_vec());
-        let response = self.kv.range(&request).unwrap();
+        let response = self.kv.range(&requests::range(key, "")).unwrap();
         let first = response.get_kvs().first()?;
         Some(String::from_utf8(first.get_value().to_vec()).unwrap())
     }
@@ -59,18 +53,9 @@ impl Etcd {
 }
 
 fn put(key: &str, value: &str, lease: i64) -> PutRequest {
-    let mut request = PutRequest::default();
-    request.set_key(key.as_bytes().to_vec());
-    request.set_value(value.as_bytes().to_vec());
+    let mut request = requests::put(key, value);
     request.set_lease(lease);
     request
-}
-
-fn code<T: std::fmt::Debug>(outcome: grpcio::Result<T>) -> (RpcStatusCode, String) {
-    match outcome {
-        Err(grpcio::Error::RpcFailure(status)) => (status.code(), status.message().to_owned()),
-        other => panic!("{other:?}"),
-    }
 }
 
 #[test]
@@ -87,9 +72,9 @@ fn limits_change_while_it_runs() {
     });
     let mut another = LeaseGrantRequest::default();
     another.set_TTL(600);
-    let (rejection, _) = code(etcd.lease.lease_grant(&another));
+    let (rejection, _) = failure(etcd.lease.lease_grant(&another));
     assert_ne!(rejection, RpcStatusCode::OK);
-    let (rejection, text) = code(etcd.kv.put(&put("more", "data", 0)));
+    let (rejection, text) = failure(etcd.kv.put(&put("more", "data", 0)));
     assert_eq!(rejection, RpcStatusCode::RESOURCE_EXHAUSTED, "{text}");
     // Data that already exceeds them stays.
     assert_eq!(etcd.get("k").as_deref(), Some("v"));
@@ -142,15 +127,13 @@ fn one_of_many_wins_an_election() {
                 let etcd = Etcd::of(&world);
                 scope.spawn(move || {
                     let lease = etcd.grant(0, 60);
-                    let mut request = TxnRequest::default();
+                    let claim = put("leader", &number.to_string(), lease);
+                    let mut request = requests::txn(vec![requests::put_op(claim)]);
                     let mut compare = Compare::default();
                     compare.set_key(b"leader".to_vec());
                     compare.set_target(Compare_CompareTarget::CREATE);
                     compare.set_create_revision(0);
                     request.mut_compare().push(compare);
-                    let mut op = RequestOp::default();
-                    op.set_request_put(put("leader", &number.to_string(), lease));
-                    request.mut_success().push(op);
                     etcd.kv.txn(&request).unwrap().get_succeeded()
                 })
             })
@@ -244,7 +227,7 @@ fn watchers_share_a_stream_and_the_past_ends_at_the_compaction() {
     let mut compact = CompactionRequest::default();
     compact.set_revision(first + 2);
     etcd.kv.compact(&compact).unwrap();
-    let (status, text) = code(etcd.kv.compact(&compact));
+    let (status, text) = failure(etcd.kv.compact(&compact));
     assert_eq!(status, RpcStatusCode::OUT_OF_RANGE);
     assert_eq!(
         text,
@@ -297,7 +280,7 @@ fn keys_and_leases_survive_a_crash() {
     etcd.lease.lease_revoke(&revoke).unwrap();
     assert_eq!(etcd.get("session"), None);
     assert_eq!(
-        code(etcd.lease.lease_revoke(&revoke)).0,
+        code(etcd.lease.lease_revoke(&revoke)),
         RpcStatusCode::NOT_FOUND
     );
     ask.set_ID(99);
@@ -308,7 +291,7 @@ fn keys_and_leases_survive_a_crash() {
 fn members_and_safe_points_are_where_clients_look() {
     let world = World::bootstrapped();
     let etcd = Etcd::of(&world);
-    let cluster = ClusterClient::new(etcd.channel.clone());
+    let cluster = ClusterClient::new(world.channel());
     let members = cluster.member_list(&MemberListRequest::default()).unwrap();
     let member = &members.get_members()[0];
     assert_eq!(
@@ -317,14 +300,12 @@ fn members_and_safe_points_are_where_clients_look() {
     );
     assert_eq!(members.get_header().get_cluster_id(), world.cluster_id);
     assert_ne!(member.get_ID(), 0);
-    let maintenance = MaintenanceClient::new(etcd.channel.clone());
+    let maintenance = MaintenanceClient::new(world.channel());
     let status = maintenance.status(&StatusRequest::default()).unwrap();
     assert_eq!(status.get_leader(), member.get_ID());
 
     let now = crate::streams::timestamp(&world);
-    let mut update = pdpb::UpdateGCSafePointRequest::default();
-    update.set_header(world.header());
-    update.set_safe_point(now);
+    let update = request!(world, pdpb::UpdateGCSafePointRequest, set_safe_point(now));
     world.pd.update_gc_safe_point(&update).unwrap();
     let saved = etcd.get("/tidb/store/gcworker/saved_safe_point");
     assert_eq!(saved, Some(now.to_string()));
@@ -335,59 +316,45 @@ fn invalid_requests_are_rejected_with_etcd_errors() {
     let world = World::bootstrapped();
     let etcd = Etcd::of(&world);
     let invalid = RpcStatusCode::INVALID_ARGUMENT;
-    let (status, text) = code(etcd.kv.put(&PutRequest::default()));
+    let (status, text) = failure(etcd.kv.put(&PutRequest::default()));
     assert_eq!(
         (status, text.as_str()),
         (invalid, "etcdserver: key is not provided")
     );
-    assert_eq!(code(etcd.kv.range(&RangeRequest::default())).0, invalid);
+    assert_eq!(code(etcd.kv.range(&RangeRequest::default())), invalid);
     assert_eq!(
-        code(etcd.kv.put(&put("k", "v", 5))).0,
+        code(etcd.kv.put(&put("k", "v", 5))),
         RpcStatusCode::NOT_FOUND
     );
-    let mut request = TxnRequest::default();
-    for _ in 0..2 {
-        let mut op = RequestOp::default();
-        op.set_request_put(put("k", "v", 0));
-        request.mut_success().push(op);
-    }
-    let (status, text) = code(etcd.kv.txn(&request));
+    let request = requests::txn(vec![requests::put_op(put("k", "v", 0)); 2]);
+    let (status, text) = failure(etcd.kv.txn(&request));
     assert_eq!(status, invalid);
     assert_eq!(text, "etcdserver: duplicate key given in txn request");
     // An operation without a kind, and one level in another.
-    let mut request = TxnRequest::default();
-    request.mut_success().push(RequestOp::default());
-    assert_eq!(code(etcd.kv.txn(&request)).0, invalid);
+    let request = requests::txn(vec![RequestOp::default()]);
+    assert_eq!(code(etcd.kv.txn(&request)), invalid);
     let mut nested = TxnRequest::default();
     for _ in 0..40 {
-        let mut outer = TxnRequest::default();
-        let mut op = RequestOp::default();
-        op.set_request_txn(nested);
-        outer.mut_success().push(op);
-        nested = outer;
+        nested = requests::txn(vec![requests::txn_op(nested)]);
     }
     assert!(etcd.kv.txn(&nested).unwrap().get_succeeded());
-    let mut wide = TxnRequest::default();
-    for _ in 0..129 {
-        let mut op = RequestOp::default();
-        op.mut_request_range().set_key(b"k".to_vec());
-        wide.mut_success().push(op);
-    }
+    let mut read = RequestOp::default();
+    read.set_request_range(requests::range("k", ""));
+    let wide = requests::txn(vec![read; 129]);
     assert_eq!(
-        code(etcd.kv.txn(&wide)).1,
+        failure(etcd.kv.txn(&wide)).1,
         "etcdserver: too many operations in txn request"
     );
-    let mut future = RangeRequest::default();
-    future.set_key(b"k".to_vec());
+    let mut future = requests::range("k", "");
     future.set_revision(i64::MAX);
-    assert_eq!(code(etcd.kv.range(&future)).0, RpcStatusCode::OUT_OF_RANGE);
+    assert_eq!(code(etcd.kv.range(&future)), RpcStatusCode::OUT_OF_RANGE);
     future.set_revision(i64::MIN);
     future.set_limit(i64::MIN);
     assert_eq!(etcd.kv.range(&future).unwrap().get_count(), 0);
     let mut lease = LeaseGrantRequest::default();
     lease.set_TTL(i64::MAX);
     assert_eq!(
-        code(etcd.lease.lease_grant(&lease)).0,
+        code(etcd.lease.lease_grant(&lease)),
         RpcStatusCode::OUT_OF_RANGE
     );
     lease.set_TTL(i64::MIN);

@@ -11,16 +11,7 @@ use std::path::Path;
 use kvproto::pdpb;
 use serde_json::Value;
 
-use crate::world::{World, heartbeat, region};
-
-/// Sends a request on a new connection, and returns the status and body.
-pub(crate) fn request(address: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: pd\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    );
-    exchange(address, (head + body).as_bytes())
-}
+use crate::world::{World, region};
 
 /// Sends bytes and reads until the server closes.
 pub(crate) fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
@@ -88,7 +79,7 @@ fn replay(world: &World, script: &str) -> String {
         }
         let mut words = line.splitn(3, ' ');
         let (method, path) = (words.next().unwrap(), words.next().unwrap());
-        let (status, body) = request(&world.address, method, path, words.next().unwrap_or(""));
+        let (status, body) = world.http(method, path, words.next().unwrap_or(""));
         writeln!(out, "----\n{status}").unwrap();
         match serde_json::from_str::<Value>(&body) {
             Ok(mut value) => {
@@ -104,21 +95,16 @@ fn replay(world: &World, script: &str) -> String {
 
 fn reported_cluster() -> World {
     let world = World::bootstrapped();
-    let mut stats = pdpb::StoreHeartbeatRequest::default();
-    stats.set_header(world.header());
+    let mut stats = request!(world, pdpb::StoreHeartbeatRequest);
     stats.mut_stats().set_store_id(1);
     stats.mut_stats().set_capacity(100 << 30);
     stats.mut_stats().set_available(99 << 30);
-    let response = world.pd.store_heartbeat(&stats).unwrap();
-    assert!(!response.get_header().has_error());
-    let mut split = heartbeat(region(3, "", "m", 2), 5);
-    split.set_header(world.header());
+    granted!(world, world.pd.store_heartbeat(&stats));
+    let mut split = world.heartbeat(region(3, "", "m", 2), 5);
     split.set_approximate_size(20 << 20);
     split.set_approximate_keys(1000);
     crate::streams::report_region(&world, split);
-    let mut rest = heartbeat(region(2, "m", "", 2), 5);
-    rest.set_header(world.header());
-    crate::streams::report_region(&world, rest);
+    crate::streams::report_region(&world, world.heartbeat(region(2, "m", "", 2), 5));
     world
 }
 
@@ -143,19 +129,16 @@ fn before_the_first_region_the_cluster_says_so() {
         "/pd/api/v1/stores",
         "/pd/api/v2/keyspaces",
     ] {
-        let (status, body) = request(&world.address, "GET", path, "");
+        let (status, body) = world.http("GET", path, "");
         assert_eq!(
             (status, body.as_str()),
             (500, "\"cluster is not bootstrapped\"")
         );
     }
-    let (status, body) = request(&world.address, "GET", "/pd/api/v1/cluster/status", "");
+    let (status, body) = world.http("GET", "/pd/api/v1/cluster/status", "");
     assert_eq!(status, 200);
     assert!(body.contains("\"is_initialized\": false"), "{body}");
-    assert_eq!(
-        request(&world.address, "GET", "/pd/api/v1/members", "").0,
-        200
-    );
+    assert_eq!(world.http("GET", "/pd/api/v1/members", "").0, 200);
 }
 
 #[test]
@@ -163,7 +146,7 @@ fn restore_raises_timestamps_and_ids() {
     let mut world = World::bootstrapped();
     let reset = |world: &World, tso: u64, force: bool| {
         let body = format!("{{\"tso\":\"{tso}\",\"force-use-larger\":{force}}}");
-        request(&world.address, "POST", "/pd/api/v1/admin/reset-ts", &body).0
+        world.http("POST", "/pd/api/v1/admin/reset-ts", &body).0
     };
     let now = crate::streams::timestamp(&world);
     let (hour, week) = (3_600_000 << 18, (7 * 24 * 3_600_000) << 18);
@@ -181,29 +164,23 @@ fn restore_raises_timestamps_and_ids() {
 
     let raise = |world: &World, id: &str| {
         let body = format!("{{\"id\":\"{id}\"}}");
-        request(
-            &world.address,
-            "POST",
-            "/pd/api/v1/admin/base-alloc-id",
-            &body,
-        )
-        .0
+        world
+            .http("POST", "/pd/api/v1/admin/base-alloc-id", &body)
+            .0
     };
     assert_eq!(raise(&world, "1000000"), 200);
     assert_eq!(raise(&world, "5"), 200);
     assert_eq!(raise(&world, &u64::MAX.to_string()), 400);
-    let mut alloc = pdpb::AllocIDRequest::default();
-    alloc.set_header(world.header());
+    let alloc = request!(world, pdpb::AllocIDRequest);
     assert_eq!(world.pd.alloc_id(&alloc).unwrap().get_id(), 1_000_001);
 }
 
 #[test]
 fn settings_survive_and_those_for_a_while_end() {
     let mut world = World::bootstrapped();
-    let post =
-        |world: &World, path: &str, body: &str| request(&world.address, "POST", path, body).0;
+    let post = |world: &World, path: &str, body: &str| world.http("POST", path, body).0;
     let read = |world: &World, name: &str| {
-        let (_, body) = request(&world.address, "GET", "/pd/api/v1/config/schedule", "");
+        let (_, body) = world.http("GET", "/pd/api/v1/config/schedule", "");
         serde_json::from_str::<Value>(&body).unwrap()[name].clone()
     };
     let limit = "{\"merge-schedule-limit\": 0, \"schedule.region-schedule-limit\": 7}";
@@ -222,7 +199,7 @@ fn settings_survive_and_those_for_a_while_end() {
 fn stored_documents_survive_a_restart() {
     let mut world = World::bootstrapped();
     let read = |world: &World, path: &str| {
-        let (status, body) = request(&world.address, "GET", path, "");
+        let (status, body) = world.http("GET", path, "");
         assert_eq!(status, 200, "{path}: {body}");
         serde_json::from_str::<Value>(&body).unwrap()
     };
@@ -257,7 +234,7 @@ fn stored_documents_survive_a_restart() {
             String::new(),
         ),
     ] {
-        let (status, reply) = request(&world.address, method, path, &body);
+        let (status, reply) = world.http(method, path, &body);
         assert_eq!(status, 200, "{path}: {reply}");
     }
     world.restart();

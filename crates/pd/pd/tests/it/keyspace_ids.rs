@@ -8,7 +8,6 @@ use futures::future::{FutureExt as _, ready};
 use grpcio::{ServerBuilder, ServerCredentials};
 use serde_json::{Value, json};
 
-use crate::http::request;
 use crate::world::World;
 
 const IDS_WITH_DATA: [u32; 2] = [1, 2];
@@ -34,15 +33,14 @@ fn bootstrap_with_fake_store(world: &World) -> grpcio::Server {
     store.set_address(format!("127.0.0.1:{port}"));
     StoreProfile::default().attach(store);
 
-    let response = world.pd.bootstrap(&bootstrap).unwrap();
-    assert!(!response.get_header().has_error(), "{response:?}");
+    granted!(world, world.pd.bootstrap(&bootstrap));
     server
 }
 
 /// Creates a keyspace, and returns its id.
-fn create_keyspace(world: &World, definition: &Value) -> u64 {
+pub(crate) fn create_keyspace(world: &World, definition: &Value) -> u64 {
     let path = "/pd/api/v2/keyspaces";
-    let (status, body) = request(&world.address, "POST", path, &definition.to_string());
+    let (status, body) = world.http("POST", path, &definition.to_string());
     assert_eq!(status, 200, "{body}");
 
     let keyspace: Value = serde_json::from_str(&body).unwrap();

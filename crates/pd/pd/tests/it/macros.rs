@@ -10,11 +10,12 @@ macro_rules! granted {
     }};
 }
 
-/// The error of a response's header.
+/// The error of a response's header, which must have one.
 macro_rules! rejected {
     ($response:expr) => {{
         let response = $response.unwrap();
-        let error = response.get_header().get_error().clone();
+        assert!(response.get_header().has_error(), "{response:?}");
+        let error = response.get_header().get_error();
         (error.get_field_type(), error.get_message().to_owned())
     }};
 }

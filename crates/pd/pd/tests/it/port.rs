@@ -5,13 +5,13 @@ use std::net::TcpStream;
 
 use kvproto::pdpb;
 
-use crate::http::{exchange, request};
+use crate::http::exchange;
 use crate::world::World;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn serves_both(world: &World) {
-    assert_eq!(request(&world.address, "GET", "/pd/api/v1/ping", "").0, 200);
+    assert_eq!(world.http("GET", "/pd/api/v1/ping", "").0, 200);
     let members = world.pd.get_members(&pdpb::GetMembersRequest::default());
     assert_eq!(members.unwrap().get_members().len(), 1);
 }
@@ -84,7 +84,7 @@ fn heads_and_bodies_are_bounded() {
         b"POST /pd/api/v1/config HTTP/1.1\r\nHost: x\r\nContent-Length: 4294967296\r\n\r\n";
     assert_eq!(exchange(&world.address, claimed).0, 413);
     let deep = "[".repeat(100_000);
-    let (status, body) = request(&world.address, "POST", "/pd/api/v1/config", &deep);
+    let (status, body) = world.http("POST", "/pd/api/v1/config", &deep);
     assert_eq!(status, 400, "{body}");
     serves_both(&world);
 }
@@ -142,7 +142,7 @@ fn every_route_responds_to_invalid_input() {
             let path = path.collect::<Vec<_>>().join("/") + queries[(number + at) % queries.len()];
             for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
                 let body = bodies[(number + at) % bodies.len()];
-                let (status, response) = request(&world.address, method, &path, body);
+                let (status, response) = world.http(method, &path, body);
                 assert!(
                     (200..=500).contains(&status),
                     "{method} {path}: {status} {response}"

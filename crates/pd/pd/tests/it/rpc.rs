@@ -1,39 +1,11 @@
 //! Every unary RPC: its responses and errors.
 
-use std::sync::Arc;
-
-use grpcio::{ChannelBuilder, RpcStatusCode};
+use grpcio::RpcStatusCode;
 use kvproto::pdpb::ErrorType;
 use kvproto::{healthpb, keyspacepb, metapb, pdpb};
 use pd::PdConfig;
 
-use crate::world::{World, region, store, try_start};
-
-/// Fills in the header and makes the call.
-macro_rules! call {
-    ($world:expr, $request:ident) => {{
-        $request.set_header($world.header());
-        $request.clone()
-    }};
-}
-
-/// The error of a response's header.
-macro_rules! rejected {
-    ($response:expr) => {{
-        let response = $response.unwrap();
-        let header = response.get_header();
-        assert!(header.has_error(), "{response:?}");
-        let error = header.get_error();
-        (error.get_field_type(), error.get_message().to_owned())
-    }};
-}
-
-fn status<T: std::fmt::Debug>(result: grpcio::Result<T>) -> (RpcStatusCode, String) {
-    match result {
-        Err(grpcio::Error::RpcFailure(status)) => (status.code(), status.message().to_owned()),
-        other => panic!("{other:?}"),
-    }
-}
+use crate::world::{World, code, failure, region, store, try_start};
 
 #[test]
 fn get_members_ignores_the_cluster_id() {
@@ -131,7 +103,7 @@ fn a_wrong_cluster_id_fails_every_call() {
             world.cluster_id
         );
         let check = |method: &str, outcome: grpcio::Result<pdpb::ResponseHeader>| {
-            let (code, text) = status(outcome);
+            let (code, text) = failure(outcome);
             assert_eq!(code, RpcStatusCode::FAILED_PRECONDITION, "{method}");
             assert_eq!(text, expected, "{method}");
         };
@@ -171,20 +143,19 @@ fn before_the_bootstrap_calls_say_so() {
         assert_eq!(header.get_cluster_id(), world.cluster_id, "{method}");
     };
     bound_to_region!(world.pd, world.header(), check);
-    let mut request = pdpb::StoreHeartbeatRequest::default();
+    let mut request = request!(world, pdpb::StoreHeartbeatRequest);
     request.mut_stats().set_store_id(1);
-    let response = world.pd.store_heartbeat(&call!(world, request));
+    let response = world.pd.store_heartbeat(&request);
     assert_eq!(rejected!(response).0, ErrorType::NOT_BOOTSTRAPPED);
 }
 
 #[test]
 fn bootstrap_once_with_a_store_and_a_region() {
     let mut world = World::new();
-    let mut requested = pdpb::IsBootstrappedRequest::default();
-    let requested = call!(world, requested);
+    let requested = request!(world, pdpb::IsBootstrappedRequest);
     assert!(!granted!(world, world.pd.is_bootstrapped(&requested)).get_bootstrapped());
-    let mut bare = pdpb::BootstrapRequest::default();
-    let (kind, text) = rejected!(world.pd.bootstrap(&call!(world, bare)));
+    let bare = request!(world, pdpb::BootstrapRequest);
+    let (kind, text) = rejected!(world.pd.bootstrap(&bare));
     assert_eq!(
         (kind, text.contains("are needed")),
         (ErrorType::UNKNOWN, true),
@@ -215,9 +186,8 @@ fn ids_grow_over_restarts() {
     let mut highest = 0;
     for round in 0..6 {
         for count in [0, 1, 5, 1500] {
-            let mut request = pdpb::AllocIDRequest::default();
-            request.set_count(count);
-            let response = granted!(world, world.pd.alloc_id(&call!(world, request)));
+            let request = request!(world, pdpb::AllocIDRequest, set_count(count));
+            let response = granted!(world, world.pd.alloc_id(&request));
             assert_eq!(response.get_count(), count.max(1));
             assert!(response.get_id() - u64::from(count.max(1)) >= highest);
             highest = response.get_id();
@@ -232,14 +202,14 @@ fn ids_grow_over_restarts() {
 fn snapshot_recovery_goes_on_while_it_is_marked() {
     let world = World::new();
     let marked = || {
-        let mut request = pdpb::IsSnapshotRecoveringRequest::default();
-        let response = world.pd.is_snapshot_recovering(&call!(world, request));
+        let request = request!(world, pdpb::IsSnapshotRecoveringRequest);
+        let response = world.pd.is_snapshot_recovering(&request);
         granted!(world, response).get_marked()
     };
     assert!(!marked());
     let path = "/pd/api/v1/admin/cluster/markers/snapshot-recovering";
     for (method, expected) in [("POST", true), ("DELETE", false)] {
-        let (status, _) = crate::http::request(&world.address, method, path, "");
+        let (status, _) = world.http(method, path, "");
         assert_eq!((status, marked()), (200, expected));
     }
 }
@@ -247,13 +217,12 @@ fn snapshot_recovery_goes_on_while_it_is_marked() {
 #[test]
 fn stores_register_send_heartbeats_and_are_listed() {
     let mut world = World::bootstrapped();
-    let mut put = pdpb::PutStoreRequest::default();
-    put.set_store(store(7));
-    let response = granted!(world, world.pd.put_store(&call!(world, put)));
+    let mut put = request!(world, pdpb::PutStoreRequest, set_store(store(7)));
+    let response = granted!(world, world.pd.put_store(&put));
     assert!(response.has_replication_status());
 
-    let mut heartbeat = pdpb::StoreHeartbeatRequest::default();
-    let (code, text) = status(world.pd.store_heartbeat(&call!(world, heartbeat)));
+    let mut heartbeat = request!(world, pdpb::StoreHeartbeatRequest);
+    let (code, text) = failure(world.pd.store_heartbeat(&heartbeat));
     assert_eq!(
         (code, text.contains("stats")),
         (RpcStatusCode::INVALID_ARGUMENT, true)
@@ -271,9 +240,8 @@ fn stores_register_send_heartbeats_and_are_listed() {
         (ErrorType::UNKNOWN, "store 8 not found".to_owned())
     );
 
-    let mut get = pdpb::GetStoreRequest::default();
-    get.set_store_id(7);
-    let response = granted!(world, world.pd.get_store(&call!(world, get)));
+    let mut get = request!(world, pdpb::GetStoreRequest, set_store_id(7));
+    let response = granted!(world, world.pd.get_store(&get));
     assert_eq!(response.get_store().get_address(), store(7).get_address());
     assert!(response.get_store().get_last_heartbeat() > 0);
     assert_eq!(response.get_stats().get_capacity(), 1 << 30);
@@ -283,9 +251,9 @@ fn stores_register_send_heartbeats_and_are_listed() {
     assert_eq!(text, "invalid store ID 70, not found");
 
     world.restart();
-    let mut all = pdpb::GetAllStoresRequest::default();
+    let mut all = request!(world, pdpb::GetAllStoresRequest);
     all.set_exclude_tombstone_stores(true);
-    let response = granted!(world, world.pd.get_all_stores(&call!(world, all)));
+    let response = granted!(world, world.pd.get_all_stores(&all));
     let ids: Vec<u64> = response
         .get_stores()
         .iter()
@@ -308,25 +276,24 @@ fn stores_register_send_heartbeats_and_are_listed() {
 #[test]
 fn regions_are_found_by_key_id_and_range() {
     let world = World::bootstrapped();
-    let mut by_key = pdpb::GetRegionRequest::default();
+    let mut by_key = request!(world, pdpb::GetRegionRequest);
     by_key.set_region_key(b"anything".to_vec());
-    let response = granted!(world, world.pd.get_region(&call!(world, by_key)));
+    let response = granted!(world, world.pd.get_region(&by_key));
     assert_eq!(response.get_region(), &region(2, "", "", 1));
     assert_eq!(response.get_leader().get_id(), 20);
     let previous = granted!(world, world.pd.get_prev_region(&by_key));
     assert!(!previous.has_region() && !previous.has_leader());
-    let mut by_id = pdpb::GetRegionByIDRequest::default();
-    by_id.set_region_id(2);
-    let response = granted!(world, world.pd.get_region_by_id(&call!(world, by_id)));
+    let mut by_id = request!(world, pdpb::GetRegionByIDRequest, set_region_id(2));
+    let response = granted!(world, world.pd.get_region_by_id(&by_id));
     assert!(response.has_region());
     for unknown in [0, 3, u64::MAX] {
         by_id.set_region_id(unknown);
         assert!(!granted!(world, world.pd.get_region_by_id(&by_id)).has_region());
     }
-    let mut scan = pdpb::ScanRegionsRequest::default();
+    let mut scan = request!(world, pdpb::ScanRegionsRequest);
     for limit in [-1, 0, 1, i32::MAX] {
         scan.set_limit(limit);
-        let response = granted!(world, world.pd.scan_regions(&call!(world, scan)));
+        let response = granted!(world, world.pd.scan_regions(&scan));
         assert_eq!(response.get_regions().len(), 1);
         assert_eq!(response.get_region_metas().len(), 1);
         assert_eq!(response.get_leaders()[0].get_id(), 20);
@@ -344,9 +311,8 @@ fn regions_are_found_by_key_id_and_range() {
 #[test]
 fn splits_are_prepared_and_reported() {
     let world = World::bootstrapped();
-    let mut ask = pdpb::AskBatchSplitRequest::default();
-    ask.set_split_count(3);
-    let (kind, text) = rejected!(world.pd.ask_batch_split(&call!(world, ask)));
+    let mut ask = request!(world, pdpb::AskBatchSplitRequest, set_split_count(3));
+    let (kind, text) = rejected!(world.pd.ask_batch_split(&ask));
     assert_eq!(kind, ErrorType::REGION_NOT_FOUND);
     assert_eq!(text, "missing region for split");
     ask.set_region(region(2, "", "", 1));
@@ -365,14 +331,14 @@ fn splits_are_prepared_and_reported() {
             ErrorType::UNKNOWN
         );
     }
-    let mut report = pdpb::ReportBatchSplitRequest::default();
+    let mut report = request!(world, pdpb::ReportBatchSplitRequest);
     report.set_regions(vec![region(9, "", "m", 2), region(2, "m", "", 2)].into());
-    granted!(world, world.pd.report_batch_split(&call!(world, report)));
+    granted!(world, world.pd.report_batch_split(&report));
     // No leader has reported any of them yet.
-    let mut get = pdpb::GetRegionRequest::default();
+    let mut get = request!(world, pdpb::GetRegionRequest);
     for (key, region_id) in [(b"a", 9), (b"z", 2)] {
         get.set_region_key(key.to_vec());
-        let response = granted!(world, world.pd.get_region(&call!(world, get)));
+        let response = granted!(world, world.pd.get_region(&get));
         assert_eq!(response.get_region().get_id(), region_id);
     }
     report.mut_regions().swap(0, 1);
@@ -385,10 +351,10 @@ fn splits_are_prepared_and_reported() {
 #[test]
 fn safe_points_move_forward_and_survive() {
     let mut world = World::bootstrapped();
-    let mut update = pdpb::UpdateGCSafePointRequest::default();
+    let mut update = request!(world, pdpb::UpdateGCSafePointRequest);
     for (target, reached) in [(100, 100), (7, 100), (0, 100), (200, 200)] {
         update.set_safe_point(target);
-        let response = world.pd.update_gc_safe_point(&call!(world, update));
+        let response = world.pd.update_gc_safe_point(&update);
         assert_eq!(granted!(world, response).get_new_safe_point(), reached);
     }
     update.set_safe_point(u64::MAX);
@@ -399,13 +365,11 @@ fn safe_points_move_forward_and_survive() {
         "{text}"
     );
 
-    let mut barrier = pdpb::UpdateServiceGCSafePointRequest::default();
+    let mut barrier = request!(world, pdpb::UpdateServiceGCSafePointRequest);
     barrier.set_service_id(b"ticdc".to_vec());
     barrier.set_TTL(3600);
     barrier.set_safe_point(300);
-    let response = world
-        .pd
-        .update_service_gc_safe_point(&call!(world, barrier));
+    let response = world.pd.update_service_gc_safe_point(&barrier);
     let response = granted!(world, response);
     assert_eq!(response.get_service_id(), b"gc_worker");
     assert_eq!(response.get_min_safe_point(), 200);
@@ -414,29 +378,24 @@ fn safe_points_move_forward_and_survive() {
     assert_eq!(rejected.0, ErrorType::UNKNOWN);
 
     world.restart();
-    let mut get = pdpb::GetGCSafePointRequest::default();
-    let response = granted!(world, world.pd.get_gc_safe_point(&call!(world, get)));
+    let get = request!(world, pdpb::GetGCSafePointRequest);
+    let response = granted!(world, world.pd.get_gc_safe_point(&get));
     assert_eq!(response.get_safe_point(), 200);
     update.set_safe_point(400);
     let response = granted!(world, world.pd.update_gc_safe_point(&update));
     assert_eq!(response.get_new_safe_point(), 300);
-    let mut resolved = pdpb::ReportMinResolvedTsRequest::default();
-    resolved.set_store_id(1);
-    granted!(
-        world,
-        world.pd.report_min_resolved_ts(&call!(world, resolved))
-    );
+    let resolved = request!(world, pdpb::ReportMinResolvedTsRequest, set_store_id(1));
+    granted!(world, world.pd.report_min_resolved_ts(&resolved));
 }
 
 #[test]
 fn the_default_keyspace_exists() {
     let mut world = World::bootstrapped();
     world.restart();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = keyspacepb::KeyspaceClient::new(channel);
-    let mut load = keyspacepb::LoadKeyspaceRequest::default();
+    let client = keyspacepb::KeyspaceClient::new(world.channel());
+    let mut load = request!(world, keyspacepb::LoadKeyspaceRequest);
     load.set_name("DEFAULT".to_owned());
-    let response = granted!(world, client.load_keyspace(&call!(world, load)));
+    let response = granted!(world, client.load_keyspace(&load));
     let keyspace = response.get_keyspace().clone();
     assert!(keyspace.has_id() && keyspace.get_id() == 0);
     assert_eq!(keyspace.get_state(), keyspacepb::KeyspaceState::ENABLED);
@@ -445,37 +404,35 @@ fn the_default_keyspace_exists() {
         rejected!(client.load_keyspace(&load)).0,
         ErrorType::ENTRY_NOT_FOUND
     );
-    let mut by_id = keyspacepb::LoadKeyspaceByIDRequest::default();
-    by_id.set_id(0);
-    let response = granted!(world, client.load_keyspace_by_id(&call!(world, by_id)));
+    let mut by_id = request!(world, keyspacepb::LoadKeyspaceByIDRequest, set_id(0));
+    let response = granted!(world, client.load_keyspace_by_id(&by_id));
     assert_eq!(response.get_keyspace(), &keyspace);
     by_id.set_id(1);
     assert_eq!(
         rejected!(client.load_keyspace_by_id(&by_id)).0,
         ErrorType::ENTRY_NOT_FOUND
     );
-    let mut look = keyspacepb::LookupKeyspaceRequest::default();
+    let mut look = request!(world, keyspacepb::LookupKeyspaceRequest);
     look.set_name("DEFAULT".to_owned());
-    let response = granted!(world, client.lookup_keyspace(&call!(world, look)));
+    let response = granted!(world, client.lookup_keyspace(&look));
     assert_eq!(response.get_keyspaces(), std::slice::from_ref(&keyspace));
-    let mut all = keyspacepb::GetAllKeyspacesRequest::default();
-    let response = granted!(world, client.get_all_keyspaces(&call!(world, all)));
+    let all = request!(world, keyspacepb::GetAllKeyspacesRequest);
+    let response = granted!(world, client.get_all_keyspaces(&all));
     assert_eq!(response.get_keyspaces(), [keyspace]);
-    let wrong = status(client.load_keyspace(&keyspacepb::LoadKeyspaceRequest::default()));
+    let wrong = failure(client.load_keyspace(&keyspacepb::LoadKeyspaceRequest::default()));
     assert_eq!(wrong.0, RpcStatusCode::FAILED_PRECONDITION);
 }
 
 #[test]
 fn health_is_reported_for_the_whole_server() {
     let world = World::new();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = healthpb::HealthClient::new(channel);
+    let client = healthpb::HealthClient::new(world.channel());
     let mut request = healthpb::HealthCheckRequest::default();
     let response = client.check(&request).unwrap();
     let serving = healthpb::HealthCheckResponse_ServingStatus::SERVING;
     assert_eq!(response.get_status(), serving);
     request.set_service("nonsense".to_owned());
-    assert_eq!(status(client.check(&request)).0, RpcStatusCode::NOT_FOUND);
+    assert_eq!(code(client.check(&request)), RpcStatusCode::NOT_FOUND);
 }
 
 #[test]

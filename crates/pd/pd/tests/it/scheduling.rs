@@ -6,10 +6,10 @@ use grpcio::WriteFlags;
 use kvproto::eraftpb::ConfChangeType;
 use kvproto::metapb::{Peer, PeerRole, Region};
 use kvproto::pdpb::{self, ErrorType, OperatorStatus};
+use test_support::streams;
 
 use crate::client::eventually;
-use crate::http::request;
-use crate::world::{World, heartbeat, region, store};
+use crate::world::{World, region, store};
 
 /// Executes an operator step as a store would, without data. A repeated step is stale and is
 /// ignored.
@@ -90,8 +90,7 @@ fn serve(
     block_on(async {
         let (mut sink, mut orders) = world.pd.region_heartbeat().unwrap();
         while !done(region, leader) {
-            let mut report = heartbeat(region.clone(), 6);
-            report.set_header(world.header());
+            let mut report = world.heartbeat(region.clone(), 6);
             report.set_leader(leader.clone());
             sink.send((report, WriteFlags::default())).await.unwrap();
             let step = orders.next().await.unwrap().unwrap();
@@ -99,14 +98,10 @@ fn serve(
             obey(region, leader, &step);
         }
         // The last step has to be seen, too.
-        let mut report = heartbeat(region.clone(), 6);
-        report.set_header(world.header());
+        let mut report = world.heartbeat(region.clone(), 6);
         report.set_leader(leader.clone());
         sink.send((report, WriteFlags::default())).await.unwrap();
-        // The server may end the call before the client sees that its close has completed.
-        let closed = sink.close().await;
-        let is_closed = matches!(closed, Ok(()) | Err(grpcio::Error::RpcFinished(None)));
-        assert!(is_closed, "{closed:?}");
+        streams::close(&mut sink).await.unwrap();
         while orders.next().await.transpose().unwrap().is_some() {}
     });
 }
@@ -140,10 +135,10 @@ fn a_cluster_that_grows_gets_its_replicas_and_a_store_that_leaves_loses_them() {
     assert_eq!(found.get_desc(), b"make-up-replica");
 
     // No other store can take its replicas.
-    let (status, text) = request(&world.address, "DELETE", "/pd/api/v1/store/1", "");
+    let (status, text) = world.http("DELETE", "/pd/api/v1/store/1", "");
     assert_eq!(status, 400, "{text}");
     join(&world, 4);
-    let (status, text) = request(&world.address, "DELETE", "/pd/api/v1/store/1", "");
+    let (status, text) = world.http("DELETE", "/pd/api/v1/store/1", "");
     assert_eq!(
         (status, text.as_str()),
         (200, "\"The store is set as Offline.\"")
@@ -182,13 +177,8 @@ fn on_three_stores() -> (World, Region, Peer) {
 
 #[test]
 fn operators_can_be_created_and_cancelled() {
-    let (world, mut region, mut leader) = on_three_stores();
-    crate::streams::report_region(&world, {
-        let mut report = heartbeat(region.clone(), 6);
-        report.set_header(world.header());
-        report
-    });
-    let post = |body: &str| request(&world.address, "POST", "/pd/api/v1/operators", body);
+    let (world, mut region, mut leader) = reported_on_three_stores();
+    let post = |body: &str| world.http("POST", "/pd/api/v1/operators", body);
     for (body, code) in [
         (
             r#"{"name": "transfer-leader", "region_id": 2, "to_store_id": 9}"#,
@@ -218,7 +208,7 @@ fn operators_can_be_created_and_cancelled() {
     let transfer = r#"{"name": "transfer-leader", "region_id": 2, "to_store_id": 3}"#;
     assert_eq!(post(transfer).0, 200);
     assert_eq!(post(transfer).0, 400, "one operator a region");
-    let one = |method| request(&world.address, method, "/pd/api/v1/operators/2", "");
+    let one = |method| world.http(method, "/pd/api/v1/operators/2", "");
     assert!(
         one("GET")
             .1
@@ -256,12 +246,10 @@ fn regions_that_belong_together_are_spread() {
     join(&world, 2);
     // Balance would do it, too.
     let settings = r#"{"max-replicas": 1, "region-schedule-limit": 0}"#;
-    let set = request(&world.address, "POST", "/pd/api/v1/config", settings);
+    let set = world.http("POST", "/pd/api/v1/config", settings);
     assert_eq!(set.0, 200, "{}", set.1);
     for part in [region(3, "", "m", 2), region(2, "m", "", 2)] {
-        let mut report = heartbeat(part, 6);
-        report.set_header(world.header());
-        crate::streams::report_region(&world, report);
+        crate::streams::report_region(&world, world.heartbeat(part, 6));
     }
     let scatter = request!(
         world,
@@ -286,7 +274,7 @@ fn evicted_store_transfers_its_leaders() {
     let (world, mut region, mut leader) = on_three_stores();
     let call = |method, path: &str, body| {
         let path = format!("/pd/api/v1/{path}");
-        let (status, text) = request(&world.address, method, &path, body);
+        let (status, text) = world.http(method, &path, body);
         assert_eq!(status, 200, "{text}");
         text
     };
@@ -297,7 +285,7 @@ fn evicted_store_transfers_its_leaders() {
         leader.get_store_id() != 1
     });
     let back = r#"{"name": "transfer-leader", "region_id": 2, "to_store_id": 1}"#;
-    let ask = |body| request(&world.address, "POST", "/pd/api/v1/operators", body);
+    let ask = |body| world.http("POST", "/pd/api/v1/operators", body);
     let (status, text) = ask(back);
     assert!(
         status == 400 && text.contains("cannot hold leaders"),
@@ -311,15 +299,13 @@ fn evicted_store_transfers_its_leaders() {
 /// Like `on_three_stores`, after PD has received the region's heartbeat.
 fn reported_on_three_stores() -> (World, Region, Peer) {
     let (world, region, leader) = on_three_stores();
-    let mut report = heartbeat(region.clone(), 6);
-    report.set_header(world.header());
-    crate::streams::report_region(&world, report);
+    crate::streams::report_region(&world, world.heartbeat(region.clone(), 6));
     (world, region, leader)
 }
 
 fn transfer_to(world: &World, store_id: u64) -> (u16, String) {
     let body = format!(r#"{{"name":"transfer-leader","region_id":2,"to_store_id":{store_id}}}"#);
-    request(&world.address, "POST", "/pd/api/v1/operators", &body)
+    world.http("POST", "/pd/api/v1/operators", &body)
 }
 
 /// The tests of `pd_scheduler` check the effects of these schedulers in detail.
@@ -329,10 +315,10 @@ fn leader_schedulers_are_added_by_name() {
 
     for name in ["evict-slow-store-scheduler", "grant-leader-scheduler"] {
         let body = format!(r#"{{"name":"{name}","store_id":1}}"#);
-        let (status, text) = request(&world.address, "POST", "/pd/api/v1/schedulers", &body);
+        let (status, text) = world.http("POST", "/pd/api/v1/schedulers", &body);
         assert_eq!(status, 200, "{text}");
 
-        let (_, listed) = request(&world.address, "GET", "/pd/api/v1/schedulers", "");
+        let (_, listed) = world.http("GET", "/pd/api/v1/schedulers", "");
         assert!(listed.contains(name), "{listed}");
     }
 
@@ -342,7 +328,7 @@ fn leader_schedulers_are_added_by_name() {
 #[test]
 fn a_store_that_is_deleted_by_force_is_destroyed_and_gets_no_leader() {
     let (world, _, _) = reported_on_three_stores();
-    let call = |method, path: &str| request(&world.address, method, path, "");
+    let call = |method, path: &str| world.http(method, path, "");
     assert_eq!(call("DELETE", "/pd/api/v1/store/3").0, 400);
     assert_eq!(call("DELETE", "/pd/api/v1/store/3?force=true").0, 200);
     let (_, store) = call("GET", "/pd/api/v1/store/3");

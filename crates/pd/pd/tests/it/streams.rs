@@ -1,30 +1,19 @@
 //! The streams: ordered timestamps, region heartbeats and their effects, and timely shutdown of
 //! idle streams.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{ChannelBuilder, RpcStatusCode, WriteFlags};
+use grpcio::{RpcStatusCode, WriteFlags};
 use kvproto::{pdpb, resource_manager};
 use runtime::Stepper;
 use test_support::streams;
 
-use crate::world::{World, heartbeat, region};
+use crate::world::{World, code, heartbeat, region};
 
 fn tso_request(world: &World, count: u32) -> pdpb::TsoRequest {
-    let mut request = pdpb::TsoRequest::default();
-    request.set_header(world.header());
-    request.set_count(count);
-    request
-}
-
-fn code<T: std::fmt::Debug>(outcome: Option<grpcio::Result<T>>) -> RpcStatusCode {
-    match outcome {
-        Some(Err(grpcio::Error::RpcFailure(status))) => status.code(),
-        other => panic!("{other:?}"),
-    }
+    request!(world, pdpb::TsoRequest, set_count(count))
 }
 
 /// Sends all requests at once and returns the responses as (first, last).
@@ -52,9 +41,7 @@ fn timestamps(world: &World, counts: &[u32]) -> Vec<(u64, u64)> {
         let receive = async {
             let mut ranges = Vec::new();
             for count in counts {
-                let response = responses.next().await.unwrap().unwrap();
-                assert_eq!(response.get_header().get_cluster_id(), world.cluster_id);
-                assert!(!response.get_header().has_error());
+                let response = granted!(world, responses.next().await.unwrap());
                 assert_eq!(response.get_count(), *count);
                 let timestamp = response.get_timestamp();
                 let last =
@@ -132,7 +119,7 @@ fn bad_timestamp_requests_end_the_stream() {
             sink.send((good, WriteFlags::default())).await.unwrap();
             assert_eq!(responses.next().await.unwrap().unwrap().get_count(), 2);
             streams::send(&mut sink, bad).await.unwrap();
-            assert_eq!(code(responses.next().await), expected);
+            assert_eq!(code(responses.next().await.unwrap()), expected);
         });
     }
 }
@@ -143,8 +130,7 @@ fn heartbeats_update_region_lookups() {
     block_on(async {
         let (mut sink, mut responses) = world.pd.region_heartbeat().unwrap();
         let mut send = async |region: kvproto::metapb::Region, term: u64| {
-            let mut request = heartbeat(region, term);
-            request.set_header(world.header());
+            let request = world.heartbeat(region, term);
             sink.send((request, WriteFlags::default())).await.unwrap();
         };
         send(region(9, "", "m", 2), 6).await;
@@ -158,18 +144,14 @@ fn heartbeats_update_region_lookups() {
         assert_eq!(rejection.get_target_peer().get_id(), 20);
         assert_eq!(rejection.get_region_id(), 2);
         send(region(0, "", "", 1), 6).await;
-        let rejection = responses.next().await.unwrap().unwrap();
-        assert!(rejection.get_header().has_error());
+        rejected!(responses.next().await.unwrap());
     });
     // Region metadata is not synced, because leaders report it again; a later synced write
     // persists it too.
-    let mut ids = pdpb::AllocIDRequest::default();
-    ids.set_header(world.header());
+    let ids = request!(world, pdpb::AllocIDRequest);
     world.pd.alloc_id(&ids).unwrap();
     world.restart();
-    let mut request = pdpb::GetRegionRequest::default();
-    request.set_header(world.header());
-    request.set_region_key(b"x".to_vec());
+    let request = request!(world, pdpb::GetRegionRequest, set_region_key(b"x".to_vec()));
     let found = world.pd.get_region(&request).unwrap();
     assert_eq!(found.get_region(), &region(2, "m", "", 2));
     assert_eq!(found.get_leader().get_id(), 20);
@@ -182,8 +164,7 @@ fn heartbeats_of_unknown_stores_end_the_stream() {
     let world = World::bootstrapped();
     let mut foreign = heartbeat(region(2, "", "", 1), 1);
     foreign.mut_header().set_cluster_id(3);
-    let mut unknown_store = heartbeat(region(2, "", "", 1), 1);
-    unknown_store.set_header(world.header());
+    let mut unknown_store = world.heartbeat(region(2, "", "", 1), 1);
     unknown_store.mut_leader().set_store_id(55);
     for (request, expected) in [
         (foreign, RpcStatusCode::FAILED_PRECONDITION),
@@ -192,17 +173,15 @@ fn heartbeats_of_unknown_stores_end_the_stream() {
         block_on(async {
             let (mut sink, mut responses) = world.pd.region_heartbeat().unwrap();
             streams::send(&mut sink, request).await.unwrap();
-            assert_eq!(code(responses.next().await), expected);
+            assert_eq!(code(responses.next().await.unwrap()), expected);
         });
     }
     let early = World::new();
     block_on(async {
         let (mut sink, mut responses) = early.pd.region_heartbeat().unwrap();
-        let mut request = heartbeat(region(2, "", "", 1), 1);
-        request.set_header(early.header());
+        let request = early.heartbeat(region(2, "", "", 1), 1);
         sink.send((request, WriteFlags::default())).await.unwrap();
-        let reply = responses.next().await.unwrap().unwrap();
-        let kind = reply.get_header().get_error().get_field_type();
+        let (kind, _) = rejected!(responses.next().await.unwrap());
         assert_eq!(kind, pdpb::ErrorType::NOT_BOOTSTRAPPED);
     });
 }
@@ -213,21 +192,18 @@ fn buckets_are_accepted() {
     block_on(async {
         let (mut sink, response) = world.pd.report_buckets().unwrap();
         for version in 1..4 {
-            let mut request = pdpb::ReportBucketsRequest::default();
-            request.set_header(world.header());
+            let mut request = request!(world, pdpb::ReportBucketsRequest);
             request.mut_buckets().set_version(version);
             sink.send((request, WriteFlags::default())).await.unwrap();
         }
         streams::close(&mut sink).await.unwrap();
-        let response = response.await.unwrap();
-        assert!(!response.get_header().has_error());
-        assert_eq!(response.get_header().get_cluster_id(), world.cluster_id);
+        granted!(world, response.await);
 
         let (mut sink, response) = world.pd.report_buckets().unwrap();
         streams::send(&mut sink, pdpb::ReportBucketsRequest::default())
             .await
             .unwrap();
-        let status = code(Some(response.await));
+        let status = code(response.await);
         assert_eq!(status, RpcStatusCode::FAILED_PRECONDITION);
     });
 }
@@ -235,8 +211,7 @@ fn buckets_are_accepted() {
 #[test]
 fn tokens_are_plenty() {
     let world = World::new();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = resource_manager::ResourceManagerClient::new(channel);
+    let client = resource_manager::ResourceManagerClient::new(world.channel());
     block_on(async {
         let (mut sink, mut responses) = client.acquire_token_buckets().unwrap();
         let mut request = resource_manager::TokenBucketsRequest::default();
@@ -261,8 +236,7 @@ fn tokens_are_plenty() {
 #[test]
 fn limited_group_gets_a_loan_and_its_consumption_is_summed() {
     let world = World::new();
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let client = resource_manager::ResourceManagerClient::new(channel);
+    let client = resource_manager::ResourceManagerClient::new(world.channel());
     let mut put = resource_manager::PutResourceGroupRequest::default();
     let group = put.mut_group();
     (group.name, group.mode) = ("a".to_owned(), resource_manager::GroupMode::RUMode);
@@ -317,8 +291,7 @@ fn a_stop_ends_live_streams_without_waiting_for_a_timeout() {
 
     let stepper = Stepper::new(1);
     let mut world = World::in_virtual_time(&stepper);
-    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
-    let tokens = resource_manager::ResourceManagerClient::new(channel);
+    let tokens = resource_manager::ResourceManagerClient::new(world.channel());
     block_on(async {
         let (mut tso, mut tso_responses) = world.pd.tso().unwrap();
         let request = tso_request(&world, 1);
@@ -338,7 +311,10 @@ fn a_stop_ends_live_streams_without_waiting_for_a_timeout() {
         let stopped = world.runtime.timer.timeout(HANG, stop).await;
         assert!(stopped.is_ok(), "the stop waits for a timeout");
 
-        assert_eq!(code(tso_responses.next().await), RpcStatusCode::UNAVAILABLE);
+        assert_eq!(
+            code(tso_responses.next().await.unwrap()),
+            RpcStatusCode::UNAVAILABLE
+        );
         assert!(heartbeat_responses.next().await.unwrap().is_err());
         assert!(token_responses.next().await.unwrap().is_err());
         assert!(bucket_response.await.is_err());

@@ -1,14 +1,17 @@
 //! A running PD for tests, and helpers that build requests.
 
+use std::fmt::Debug;
 use std::sync::{Arc, mpsc};
 
 use data_files::DataFiles;
 use engine_mem::MemEngine;
-use grpcio::{ChannelBuilder, EnvBuilder, Environment};
+use grpcio::{Channel, ChannelBuilder, EnvBuilder, Environment, RpcStatusCode};
 use kvproto::{metapb, pdpb};
 use pd::PdConfig;
 use pd_group::{Options, Server};
 use runtime::{Runtime, Stepper};
+
+use crate::http::exchange;
 
 /// A server with its engine, and a client that speaks the bare protocol.
 pub(crate) struct World {
@@ -58,8 +61,7 @@ impl World {
     }
 
     fn bootstrap(self) -> World {
-        let response = self.pd.bootstrap(&self.bootstrap_request()).unwrap();
-        assert!(!response.get_header().has_error(), "{response:?}");
+        granted!(self, self.pd.bootstrap(&self.bootstrap_request()));
         self
     }
 
@@ -70,10 +72,34 @@ impl World {
         let server = start(&self.engine, &self.runtime, &self.address);
         assert_eq!(server.cluster_id(), self.cluster_id);
         self.server = Some(server);
-        let channel = ChannelBuilder::new(Arc::clone(&self.env))
+        self.pd = pdpb::PdClient::new(self.channel());
+    }
+
+    /// Opens a connection of its own: a shared one may still back off after a restart.
+    pub(crate) fn channel(&self) -> Channel {
+        ChannelBuilder::new(Arc::clone(&self.env))
             .use_local_subchannel_pool(true)
-            .connect(&self.address);
-        self.pd = pdpb::PdClient::new(channel);
+            .connect(&self.address)
+    }
+
+    /// Sends an HTTP request on a new connection, and returns the status and body.
+    pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nHost: pd\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        exchange(&self.address, (head + body).as_bytes())
+    }
+
+    /// Returns a region heartbeat for this cluster, with the first peer as the leader.
+    pub(crate) fn heartbeat(
+        &self,
+        region: metapb::Region,
+        term: u64,
+    ) -> pdpb::RegionHeartbeatRequest {
+        let mut heartbeat = heartbeat(region, term);
+        heartbeat.set_header(self.header());
+        heartbeat
     }
 
     pub(crate) fn stop(&mut self) {
@@ -89,11 +115,12 @@ impl World {
     }
 
     pub(crate) fn bootstrap_request(&self) -> pdpb::BootstrapRequest {
-        let mut request = pdpb::BootstrapRequest::default();
-        request.set_header(self.header());
-        request.set_store(store(1));
-        request.set_region(region(2, "", "", 1));
-        request
+        request!(
+            self,
+            pdpb::BootstrapRequest,
+            set_store(store(1)),
+            set_region(region(2, "", "", 1))
+        )
     }
 }
 
@@ -142,6 +169,19 @@ pub(crate) fn try_start(
     }));
 
     start.recv().unwrap()
+}
+
+/// Returns the code and message of a call that must have failed.
+pub(crate) fn failure<T: Debug>(result: grpcio::Result<T>) -> (RpcStatusCode, String) {
+    match result {
+        Err(grpcio::Error::RpcFailure(status)) => (status.code(), status.message().to_owned()),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the code of a call that must have failed.
+pub(crate) fn code<T: Debug>(result: grpcio::Result<T>) -> RpcStatusCode {
+    failure(result).0
 }
 
 fn address_of(server: &Server) -> String {

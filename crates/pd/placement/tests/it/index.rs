@@ -2,7 +2,7 @@
 
 use placement::{ClusterView, IndexedView, Operators, Peer, Region, Role, Store, StoreState, plan};
 
-fn region(id: u64, stores: [u64; 3]) -> Region {
+pub(crate) fn region(id: u64, stores: [u64; 3]) -> Region {
     let peers = stores.map(|store_id| Peer {
         id: id * 10 + store_id,
         store_id,
@@ -19,7 +19,7 @@ fn region(id: u64, stores: [u64; 3]) -> Region {
     }
 }
 
-fn stores() -> ClusterView {
+pub(crate) fn stores() -> ClusterView {
     let mut view = ClusterView::default();
     view.stores.extend((1..=4).map(|id| (id, Store::new(id))));
     view

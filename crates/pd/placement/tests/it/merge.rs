@@ -2,30 +2,24 @@
 
 use placement::{
     ClusterView, End, IndexedView, MergeCandidate, MergePart, MergeSettings, Operator, Operators,
-    Peer, Region, Role, Step, Store,
+    Region, Step,
 };
 
+use crate::index;
+
 fn region(id: u64, stores: [u64; 3], size_mib: u64) -> Region {
-    let peers = stores.map(|store_id| Peer {
-        id: id * 10 + store_id,
-        store_id,
-        role: Role::Voter,
-    });
+    let region = index::region(id, stores);
+
     Region {
-        id,
-        version: 1,
-        conf_ver: 1,
-        leader: Some(peers[0].id),
-        peers: peers.into(),
+        leader: Some(region.peers[0].id),
         size_mib,
-        ..Region::default()
+        ..region
     }
 }
 
 /// Returns adjacent regions 1, 2 and so on with these sizes, on the first three of four stores.
 fn view(sizes: &[u64]) -> ClusterView {
-    let mut view = ClusterView::default();
-    view.stores.extend((1..=4).map(|id| (id, Store::new(id))));
+    let mut view = index::stores();
     let regions = (1..).zip(sizes);
     let regions = regions.map(|(id, size)| (id, region(id, [1, 2, 3], *size)));
     view.regions.extend(regions);
