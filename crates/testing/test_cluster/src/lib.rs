@@ -29,4 +29,4 @@ pub use resources::{allocated_bytes, anonymous_bytes, peak_resident_bytes, resid
 pub use small_disk::SmallDisk;
 pub use tikv_server::{ServerBuilder, TikvServer};
 pub use tls::Trust;
-pub use wait::{Wait, until};
+pub use wait::{Wait, poll_until, retry, until};

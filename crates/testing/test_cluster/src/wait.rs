@@ -1,6 +1,6 @@
 //! Paces a loop that polls for an event, and fails the test if the event does not come.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use test_tools::tier::time_limit;
@@ -68,6 +68,39 @@ pub async fn until(goal: &str, mut is_reached: impl AsyncFnMut() -> bool) {
     while !is_reached().await {
         wait.pause(goal).await;
     }
+}
+
+/// Calls `attempt` until it succeeds, and returns its value. Panics with the last error if that
+/// takes longer than [`Wait::up_to`] allows.
+pub async fn retry<T, E: Debug>(
+    expected: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    let mut wait = Wait::up_to(expected);
+
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => wait.pause(format!("{error:?}")).await,
+        }
+    }
+}
+
+/// Calls `read` until its value is the wanted one, and returns it. Panics like [`retry`].
+pub async fn poll_until<T: Debug>(
+    expected: Duration,
+    mut read: impl AsyncFnMut() -> T,
+    is_wanted: impl Fn(&T) -> bool,
+) -> T {
+    let attempt = async || {
+        let value = read().await;
+        if is_wanted(&value) {
+            Ok(value)
+        } else {
+            Err(value)
+        }
+    };
+    retry(expected, attempt).await
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //! changes nothing, and the server keeps serving other clients.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use grpcio::RpcStatusCode;
 use kvproto::errorpb;
@@ -16,10 +15,12 @@ use kvproto::kvrpcpb::{
     ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
 };
 use test_cluster::TikvServer;
+use test_tools::requests::{pair, put, range};
 use tokio::net::TcpStream;
 
 use crate::clients::{self, read, write};
-use crate::wire::{LIVE, Outcome, Rpc, Wire, pair, put, range};
+use crate::servers::start_one_region;
+use crate::wire::{LIVE, Outcome, Rpc, Wire};
 
 /// RPCs that address the store instead of a region.
 const OF_THE_STORE: [&str; 4] = [
@@ -28,6 +29,14 @@ const OF_THE_STORE: [&str; 4] = [
     "GetLockWaitInfo",
     "BroadcastTxnStatus",
 ];
+
+/// Repeats a block for several request types, which have the same setters but share no trait.
+macro_rules! for_each_request {
+    ($alias:ident in [$($request:ty),+ $(,)?] $body:block) => {$({
+        type $alias = $request;
+        $body
+    })+};
+}
 
 /// A server that other clients use, before and after.
 struct Scene {
@@ -41,8 +50,7 @@ impl Scene {
     }
 
     async fn with_config(config: &str) -> Scene {
-        let server = TikvServer::builder().one_region().config(config);
-        let server = server.start().await.unwrap();
+        let server = start_one_region(config).await;
         let wire = Wire::connect(&server).await;
         let raw = clients::raw(&server).await;
         raw.put("raw-untouched".to_owned(), "1".to_owned())
@@ -65,8 +73,7 @@ impl Scene {
         let client = clients::transactional(&self.server).await;
         assert_eq!(read(&client, "txn-untouched").await.as_deref(), Some("1"));
         write(&client, &[("after", "2")]).await;
-        let now = client.current_timestamp().await.unwrap();
-        assert!(client.scan_locks(&now, .., 10).await.unwrap().is_empty());
+        assert!(clients::locked_keys(&client).await.is_empty());
         self.server.stop().await.unwrap();
     }
 
@@ -197,43 +204,18 @@ async fn wrong_term_is_rejected() {
 async fn unknown_column_families() {
     let scene = Scene::new().await;
     const CF: &str = "no-such-cf";
-    scene
-        .reject::<RawGetRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawBatchGetRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawPutRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawBatchPutRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawDeleteRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawBatchDeleteRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawScanRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawDeleteRangeRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawBatchScanRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
-    scene
-        .reject::<RawCASRequest>(CF, |r| r.set_cf(CF.into()))
-        .await;
+    for_each_request!(R in [
+        RawGetRequest, RawBatchGetRequest, RawPutRequest, RawBatchPutRequest, RawDeleteRequest,
+        RawBatchDeleteRequest, RawScanRequest, RawDeleteRangeRequest, RawBatchScanRequest,
+        RawCASRequest,
+    ] {
+        scene.reject::<R>(CF, |r| r.set_cf(CF.into())).await;
+    });
+
     // Clients may not access the store's internal column family.
-    scene
-        .reject::<RawPutRequest>("raft", |r| r.set_cf("raft".into()))
-        .await;
-    scene
-        .reject::<RawDeleteRangeRequest>("raft", |r| r.set_cf("raft".into()))
-        .await;
+    for_each_request!(R in [RawPutRequest, RawDeleteRangeRequest] {
+        scene.reject::<R>("raft", |r| r.set_cf("raft".into())).await;
+    });
     scene.end().await;
 }
 
@@ -242,30 +224,22 @@ async fn empty_keys_are_keys() {
     let scene = Scene::new().await;
     let none = Vec::new;
     let one = || vec![b"k".to_vec(), Vec::new()].into();
-    scene.serve::<GetRequest>(|r| r.set_key(none())).await;
-    scene.serve::<BatchGetRequest>(|r| r.set_keys(one())).await;
-    scene
-        .serve::<BufferBatchGetRequest>(|r| r.set_keys(one()))
-        .await;
-    scene
-        .serve::<BatchRollbackRequest>(|r| r.set_keys(one()))
-        .await;
-    scene
-        .serve::<MvccGetByKeyRequest>(|r| r.set_key(none()))
-        .await;
-    scene.serve::<RawPutRequest>(|r| r.set_key(none())).await;
-    scene.serve::<RawGetRequest>(|r| r.set_key(none())).await;
-    scene
-        .serve::<RawBatchGetRequest>(|r| r.set_keys(one()))
-        .await;
+
     scene
         .serve::<RawBatchPutRequest>(|r| r.mut_pairs().push(pair(b"", b"v")))
         .await;
-    scene.serve::<RawCASRequest>(|r| r.set_key(none())).await;
-    scene
-        .serve::<RawBatchDeleteRequest>(|r| r.set_keys(one()))
-        .await;
-    scene.serve::<RawDeleteRequest>(|r| r.set_key(none())).await;
+    for_each_request!(R in [
+        GetRequest, MvccGetByKeyRequest, RawPutRequest, RawGetRequest, RawCASRequest,
+        RawDeleteRequest,
+    ] {
+        scene.serve::<R>(|r| r.set_key(none())).await;
+    });
+    for_each_request!(R in [
+        BatchGetRequest, BufferBatchGetRequest, BatchRollbackRequest, RawBatchGetRequest,
+        RawBatchDeleteRequest,
+    ] {
+        scene.serve::<R>(|r| r.set_keys(one())).await;
+    });
     scene.end().await;
 }
 
@@ -273,96 +247,54 @@ async fn empty_keys_are_keys() {
 async fn keys_that_are_too_long_are_not_written() {
     let scene = Scene::new().await;
     const SIZE: &str = "size";
-    // A read of such a key finds nothing.
     let long = || vec![b'k'; 1 << 20];
     let list = || vec![b"k".to_vec(), long()].into();
-    scene.serve::<GetRequest>(|r| r.set_key(long())).await;
-    scene.serve::<BatchGetRequest>(|r| r.set_keys(list())).await;
-    scene
-        .serve::<ScanRequest>(|r| r.set_start_key(long()))
-        .await;
+
+    // A read of such a key finds nothing.
+    for_each_request!(R in [GetRequest, MvccGetByKeyRequest, RawGetRequest] {
+        scene.serve::<R>(|r| r.set_key(long())).await;
+    });
+    for_each_request!(R in [BatchGetRequest, BufferBatchGetRequest, RawBatchGetRequest] {
+        scene.serve::<R>(|r| r.set_keys(list())).await;
+    });
+    for_each_request!(R in [ScanRequest, RawScanRequest] {
+        scene.serve::<R>(|r| r.set_start_key(long())).await;
+    });
     scene.serve::<ScanRequest>(|r| r.set_end_key(long())).await;
-    scene
-        .reject::<PrewriteRequest>(SIZE, |r| r.mut_mutations().push(put(&long(), b"v")))
-        .await;
-    scene
-        .reject::<PrewriteRequest>(SIZE, |r| r.set_primary_lock(long()))
-        .await;
-    scene
-        .reject::<FlushRequest>(SIZE, |r| r.mut_mutations().push(put(&long(), b"v")))
-        .await;
-    scene
-        .reject::<FlushRequest>(SIZE, |r| r.set_primary_key(long()))
-        .await;
-    scene
-        .serve::<BufferBatchGetRequest>(|r| r.set_keys(list()))
-        .await;
-    scene
-        .reject::<CommitRequest>(SIZE, |r| r.set_keys(list()))
-        .await;
-    scene
-        .reject::<CleanupRequest>(SIZE, |r| r.set_key(long()))
-        .await;
-    scene
-        .reject::<BatchRollbackRequest>(SIZE, |r| r.set_keys(list()))
-        .await;
-    scene
-        .reject::<CheckTxnStatusRequest>(SIZE, |r| r.set_primary_key(long()))
-        .await;
-    scene
-        .reject::<TxnHeartBeatRequest>(SIZE, |r| r.set_primary_lock(long()))
-        .await;
-    scene
-        .reject::<ResolveLockRequest>(SIZE, |r| r.set_keys(list()))
-        .await;
-    scene
-        .reject::<ScanLockRequest>(SIZE, |r| r.set_start_key(long()))
-        .await;
+    for_each_request!(R in [RawBatchScanRequest, RawChecksumRequest] {
+        scene.serve::<R>(|r| r.mut_ranges().push(range(long(), b"l"))).await;
+    });
+
+    for_each_request!(R in [CleanupRequest, RawPutRequest, RawDeleteRequest, RawCASRequest] {
+        scene.reject::<R>(SIZE, |r| r.set_key(long())).await;
+    });
+    for_each_request!(R in [
+        CommitRequest, BatchRollbackRequest, ResolveLockRequest, RawBatchDeleteRequest,
+    ] {
+        scene.reject::<R>(SIZE, |r| r.set_keys(list())).await;
+    });
+    for_each_request!(R in [PrewriteRequest, FlushRequest] {
+        scene.reject::<R>(SIZE, |r| r.mut_mutations().push(put(long(), b"v"))).await;
+    });
+    for_each_request!(R in [PrewriteRequest, TxnHeartBeatRequest] {
+        scene.reject::<R>(SIZE, |r| r.set_primary_lock(long())).await;
+    });
+    for_each_request!(R in [FlushRequest, CheckTxnStatusRequest] {
+        scene.reject::<R>(SIZE, |r| r.set_primary_key(long())).await;
+    });
+    for_each_request!(R in [ScanLockRequest, RawDeleteRangeRequest] {
+        scene.reject::<R>(SIZE, |r| r.set_start_key(long())).await;
+    });
     scene
         .reject::<DeleteRangeRequest>(SIZE, |r| r.set_end_key([b"x", &*long()].concat()))
         .await;
     scene
-        .serve::<MvccGetByKeyRequest>(|r| r.set_key(long()))
-        .await;
-    scene.serve::<RawGetRequest>(|r| r.set_key(long())).await;
-    scene
-        .serve::<RawBatchGetRequest>(|r| r.set_keys(list()))
-        .await;
-    scene
-        .reject::<RawPutRequest>(SIZE, |r| r.set_key(long()))
-        .await;
-    scene
-        .reject::<RawBatchPutRequest>(SIZE, |r| r.mut_pairs().push(pair(&long(), b"v")))
-        .await;
-    scene
-        .reject::<RawDeleteRequest>(SIZE, |r| r.set_key(long()))
-        .await;
-    scene
-        .reject::<RawBatchDeleteRequest>(SIZE, |r| r.set_keys(list()))
-        .await;
-    scene
-        .serve::<RawScanRequest>(|r| r.set_start_key(long()))
-        .await;
-    scene
-        .reject::<RawDeleteRangeRequest>(SIZE, |r| r.set_start_key(long()))
-        .await;
-    scene
-        .serve::<RawBatchScanRequest>(|r| r.mut_ranges().push(range(&long(), b"l")))
-        .await;
-    scene
-        .serve::<RawChecksumRequest>(|r| r.mut_ranges().push(range(&long(), b"l")))
-        .await;
-    scene
-        .reject::<RawCASRequest>(SIZE, |r| r.set_key(long()))
+        .reject::<RawBatchPutRequest>(SIZE, |r| r.mut_pairs().push(pair(long(), b"v")))
         .await;
 
     // The limit itself, 8 KiB: plain for raw access, encoded for transactions.
     let longest = || vec![b'k'; 8 << 10];
-    let outcome = scene
-        .wire
-        .try_with::<RawPutRequest>(|r| r.set_key(longest()))
-        .await;
-    assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
+    scene.serve::<RawPutRequest>(|r| r.set_key(longest())).await;
     scene
         .reject::<RawPutRequest>(SIZE, |r| r.set_key([&*longest(), b"k"].concat()))
         .await;
@@ -375,14 +307,11 @@ async fn values_that_are_too_large() {
     let scene = Scene::new().await;
     const TOO_LARGE: &str = "raft entry is too large";
     let large = || vec![0; 9 << 20];
+    for_each_request!(R in [RawPutRequest, RawCASRequest] {
+        scene.reject::<R>(TOO_LARGE, |r| r.set_value(large())).await;
+    });
     scene
-        .reject::<RawPutRequest>(TOO_LARGE, |r| r.set_value(large()))
-        .await;
-    scene
-        .reject::<RawCASRequest>(TOO_LARGE, |r| r.set_value(large()))
-        .await;
-    scene
-        .reject::<RawBatchPutRequest>(TOO_LARGE, |r| r.mut_pairs().push(pair(b"k", &large())))
+        .reject::<RawBatchPutRequest>(TOO_LARGE, |r| r.mut_pairs().push(pair(b"k", large())))
         .await;
     scene
         .reject::<PrewriteRequest>(TOO_LARGE, |r| r.mut_mutations()[0].set_value(large()))
@@ -390,8 +319,7 @@ async fn values_that_are_too_large() {
     // Each is small enough, together they are not.
     let many = |r: &mut RawBatchPutRequest| {
         for n in 0..9 {
-            r.mut_pairs()
-                .push(pair(format!("k{n}").as_bytes(), &vec![0; 1 << 20]));
+            r.mut_pairs().push(pair(format!("k{n}"), vec![0; 1 << 20]));
         }
     };
     scene.reject::<RawBatchPutRequest>(TOO_LARGE, many).await;
@@ -403,31 +331,27 @@ async fn ranges_that_end_before_they_start() {
     let scene = Scene::new().await;
     const RANGE: &str = "range";
     let (from, to) = (|| b"z".to_vec(), || b"a".to_vec());
-    macro_rules! backwards {
-        ($($request:ident),*) => {$(
-            scene.reject::<$request>(RANGE, |r| {
-                r.set_start_key(from());
-                r.set_end_key(to());
-            }).await;
-        )*};
-    }
-    backwards!(ScanLockRequest, DeleteRangeRequest, RawDeleteRangeRequest);
-    backwards!(PrepareFlashbackToVersionRequest, FlashbackToVersionRequest);
+    for_each_request!(R in [
+        ScanLockRequest, DeleteRangeRequest, RawDeleteRangeRequest,
+        PrepareFlashbackToVersionRequest, FlashbackToVersionRequest,
+    ] {
+        scene.reject::<R>(RANGE, |r| {
+            r.set_start_key(from());
+            r.set_end_key(to());
+        }).await;
+    });
 
     // A read finds nothing in them, in either direction.
-    macro_rules! empty {
-        ($($request:ident),*) => {$(
-            for reverse in [false, true] {
-                let response = scene.serve::<$request>(|r| {
-                    r.set_reverse(reverse);
-                    r.set_start_key(if reverse { to() } else { from() });
-                    r.set_end_key(if reverse { from() } else { to() });
-                }).await;
-                assert!(!response.contains("untouched"), "{response}");
-            }
-        )*};
-    }
-    empty!(ScanRequest, RawScanRequest);
+    for_each_request!(R in [ScanRequest, RawScanRequest] {
+        for reverse in [false, true] {
+            let response = scene.serve::<R>(|r| {
+                r.set_reverse(reverse);
+                r.set_start_key(if reverse { to() } else { from() });
+                r.set_end_key(if reverse { from() } else { to() });
+            }).await;
+            assert!(!response.contains("untouched"), "{response}");
+        }
+    });
     scene
         .serve::<RawChecksumRequest>(|r| r.mut_ranges().push(range(b"z", b"a")))
         .await;
@@ -442,32 +366,25 @@ async fn timestamps_that_pd_never_allocated() {
     let scene = Scene::new().await;
     const TS: &str = "timestamp";
     for absurd in [0, u64::MAX] {
-        scene
-            .reject::<PrewriteRequest>(TS, |r| r.set_start_version(absurd))
-            .await;
-        scene
-            .reject::<FlushRequest>(TS, |r| r.set_start_ts(absurd))
-            .await;
+        for_each_request!(R in [
+            PrewriteRequest, CommitRequest, CleanupRequest, BatchRollbackRequest,
+            TxnHeartBeatRequest,
+        ] {
+            scene.reject::<R>(TS, |r| r.set_start_version(absurd)).await;
+        });
+        for_each_request!(R in [
+            FlushRequest, PrepareFlashbackToVersionRequest, FlashbackToVersionRequest,
+        ] {
+            scene.reject::<R>(TS, |r| r.set_start_ts(absurd)).await;
+        });
         scene
             .serve::<BufferBatchGetRequest>(|r| r.set_version(absurd))
-            .await;
-        scene
-            .reject::<CommitRequest>(TS, |r| r.set_start_version(absurd))
             .await;
         scene
             .reject::<CommitRequest>(TS, |r| r.set_commit_version(absurd))
             .await;
         scene
-            .reject::<CleanupRequest>(TS, |r| r.set_start_version(absurd))
-            .await;
-        scene
-            .reject::<BatchRollbackRequest>(TS, |r| r.set_start_version(absurd))
-            .await;
-        scene
             .reject::<CheckTxnStatusRequest>(TS, |r| r.set_lock_ts(absurd))
-            .await;
-        scene
-            .reject::<TxnHeartBeatRequest>(TS, |r| r.set_start_version(absurd))
             .await;
         scene
             .reject::<ResolveLockRequest>(TS, |r| {
@@ -480,12 +397,6 @@ async fn timestamps_that_pd_never_allocated() {
             .await;
         scene
             .reject::<PrepareFlashbackToVersionRequest>(TS, |r| r.set_version(absurd))
-            .await;
-        scene
-            .reject::<PrepareFlashbackToVersionRequest>(TS, |r| r.set_start_ts(absurd))
-            .await;
-        scene
-            .reject::<FlashbackToVersionRequest>(TS, |r| r.set_start_ts(absurd))
             .await;
     }
     scene
@@ -515,16 +426,11 @@ async fn timestamps_that_pd_never_allocated() {
         r.set_key(b"txn-untouched".to_vec());
         r.set_version(u64::MAX);
     };
-    let outcome = scene.wire.try_with::<GetRequest>(latest).await;
-    let Outcome::Done(response) = outcome else {
-        panic!("{outcome:?}")
-    };
+    let response = scene.serve::<GetRequest>(latest).await;
     assert!(!response.contains("not_found: true"), "{response}");
-    let outcome = scene
-        .wire
-        .try_with::<ScanRequest>(|r| r.set_version(u64::MAX))
+    scene
+        .serve::<ScanRequest>(|r| r.set_version(u64::MAX))
         .await;
-    assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
     scene.end().await;
 }
 
@@ -577,14 +483,11 @@ async fn a_long_message_that_says_nothing() {
 #[tokio::test]
 async fn bytes_that_are_no_grpc() {
     let scene = Scene::new().await;
-    let addresses: BTreeSet<SocketAddr> = [
-        Some(scene.server.client_address()),
-        scene.server.pd_endpoints()[0].parse().ok(),
-        Some(scene.server.status_address()),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
+    let addresses = BTreeSet::from([
+        scene.server.client_address(),
+        scene.server.pd_address(),
+        scene.server.status_address(),
+    ]);
     assert_eq!(addresses.len(), 3);
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     let garbage: [Vec<u8>; 4] = [
@@ -623,55 +526,24 @@ async fn requests_that_contradict_themselves() {
     scene.reject::<CommitRequest>("", backwards).await;
     // An API version other than the store's.
     let version = kvproto::kvrpcpb::APIVersion::V2;
-    for_api_v2::<GetRequest>(&scene, version).await;
-    for_api_v2::<PrewriteRequest>(&scene, version).await;
-    for_api_v2::<RawGetRequest>(&scene, version).await;
-    for_api_v2::<RawPutRequest>(&scene, version).await;
-    for_api_v2::<RawScanRequest>(&scene, version).await;
-    // An empty request is not an error.
-    for outcome in [
-        scene
-            .wire
-            .try_with::<RawBatchGetRequest>(|r| r.clear_keys())
-            .await,
-        scene
-            .wire
-            .try_with::<RawBatchPutRequest>(|r| r.clear_pairs())
-            .await,
-        scene
-            .wire
-            .try_with::<BatchGetRequest>(|r| r.clear_keys())
-            .await,
-        scene
-            .wire
-            .try_with::<RawScanRequest>(|r| r.set_limit(0))
-            .await,
-        scene.wire.try_with::<ScanRequest>(|r| r.set_limit(0)).await,
+    for_each_request!(R in [
+        GetRequest, PrewriteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
     ] {
-        assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
-    }
-    // A huge limit returns what exists and allocates no more than that.
-    for outcome in [
-        scene
-            .wire
-            .try_with::<RawScanRequest>(|r| r.set_limit(u32::MAX))
-            .await,
-        scene
-            .wire
-            .try_with::<ScanRequest>(|r| r.set_limit(u32::MAX))
-            .await,
-        scene
-            .wire
-            .try_with::<ScanLockRequest>(|r| r.set_limit(u32::MAX))
-            .await,
-    ] {
-        assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
-    }
-    scene.end().await;
-}
+        scene.reject::<R>("api", |r| r.context_mut().set_api_version(version)).await;
+    });
 
-async fn for_api_v2<R: Rpc>(scene: &Scene, version: kvproto::kvrpcpb::APIVersion) {
-    scene
-        .reject::<R>("api", |r| r.context_mut().set_api_version(version))
-        .await;
+    // An empty request is not an error.
+    for_each_request!(R in [RawBatchGetRequest, BatchGetRequest] {
+        scene.serve::<R>(|r| r.clear_keys()).await;
+    });
+    scene.serve::<RawBatchPutRequest>(|r| r.clear_pairs()).await;
+    for_each_request!(R in [RawScanRequest, ScanRequest] {
+        scene.serve::<R>(|r| r.set_limit(0)).await;
+    });
+
+    // A huge limit returns what exists and allocates no more than that.
+    for_each_request!(R in [RawScanRequest, ScanRequest, ScanLockRequest] {
+        scene.serve::<R>(|r| r.set_limit(u32::MAX)).await;
+    });
+    scene.end().await;
 }

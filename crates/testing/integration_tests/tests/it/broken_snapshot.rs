@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use test_cluster::{PdServer, TikvServer, allocated_bytes, get};
+use test_cluster::{PdServer, TikvServer, allocated_bytes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::catch_up::metric;
 use crate::clients;
 use crate::failures::eventually;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::until_replicated;
 
 const MIB: u64 = 1 << 20;
 /// Size of the region's data.
@@ -112,9 +111,7 @@ async fn a_snapshot_resumes_after_its_connection_breaks() {
     let mut first = server().start().await.unwrap();
     let client = clients::raw(&first).await;
     for number in 0..DATA / MIB {
-        // It cannot be compressed.
-        let mut value = vec![0; MIB as usize];
-        StdRng::seed_from_u64(number).fill(&mut value[..]);
+        let value = clients::incompressible(MIB as usize);
         client.put(format!("large-{number}"), value).await.unwrap();
     }
 
@@ -136,8 +133,7 @@ async fn a_snapshot_resumes_after_its_connection_breaks() {
     };
     found.send(Some(store)).unwrap();
     let mut third = server().start().await.unwrap();
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
+    until_replicated(&endpoint).await;
 
     assert!(proxy.has_broken.load(Ordering::SeqCst), "nothing was large");
     let brought = proxy.brought.load(Ordering::SeqCst);
@@ -147,10 +143,7 @@ async fn a_snapshot_resumes_after_its_connection_breaks() {
     );
     let mut resumed = 0;
     for server in [&first, &third] {
-        let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
-        let name = "tikv_server_snapshot_resumed_total ";
-        let output = metrics.lines().find_map(|line| line.strip_prefix(name));
-        resumed += output.map_or(0, |count| count.parse::<u64>().unwrap());
+        resumed += metric(server, ["tikv_server_snapshot_resumed_total ", ""]).await;
     }
     assert_eq!(resumed, 1);
     for server in [&mut behind, &mut third, &mut first] {

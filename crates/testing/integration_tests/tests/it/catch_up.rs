@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{PdServer, SmallDisk, TikvServer, Wait, allocated_bytes, get, request};
+use test_cluster::{
+    PdServer, SmallDisk, TikvServer, allocated_bytes, get, pd_api, poll_until, retry,
+};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
-use crate::clients;
+use crate::clients::{self, incompressible};
 use crate::failures::eventually;
 use crate::healing::until_consistent;
 use crate::pd_ctl::Admin;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::{until, until_others_lead, until_replicated};
+use crate::servers::{get_json, start_store, start_stores};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Short Raft logs, and elections within 1 to 2 s.
@@ -49,36 +52,20 @@ pub(crate) async fn kill(server: &mut TikvServer, endpoint: &str) {
     until_others_lead(server, endpoint).await;
 }
 
-async fn until_others_lead(server: &TikvServer, endpoint: &str) {
-    let dead = server.client_address().to_string();
-    let others_lead = ("another leader", FIRST_REGIONS);
-    until(endpoint, others_lead, |_, leader| leader != dead).await;
-}
-
 async fn write(server: &TikvServer, round: usize) {
     let client = clients::raw(server).await;
     let value = |n: usize| format!("{round}-{n}").repeat(50);
     for n in 0..KEYS {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
         // Retry until there is a new leader.
-        while let Err(error) = client.put(format!("away-{n:04}"), value(n)).await {
-            assert!(Instant::now() < deadline, "write {n}: {error}");
-        }
+        retry(TIMEOUT, || client.put(format!("away-{n:04}"), value(n))).await;
     }
 }
 
 async fn check(server: &TikvServer, round: usize) {
     let client = clients::raw(server).await;
-    let deadline = Instant::now() + time_limit(TIMEOUT);
-    let found = loop {
-        match client
-            .scan("away-".to_owned().."away.".to_owned(), 1000)
-            .await
-        {
-            Ok(found) => break found,
-            Err(error) => assert!(Instant::now() < deadline, "no leader: {error}"),
-        }
-    };
+    let scan = || client.scan("away-".to_owned().."away.".to_owned(), 1000);
+
+    let found = retry(TIMEOUT, scan).await;
     assert_eq!(found.len(), KEYS);
     for (n, pair) in found.into_iter().enumerate() {
         assert_eq!(pair.1, format!("{round}-{n}").repeat(50).into_bytes());
@@ -104,35 +91,23 @@ pub(crate) async fn three_stores_with_last_in(
         };
         servers.push(started.unwrap());
         // A leader on its way to a store that is then killed would mislead `tikv-client` for good.
-        let setting = br#"{"leader-schedule-limit": 0}"#;
-        let response = request(pd.address(), "POST", "/pd/api/v1/config", &[], setting).await;
-        assert_eq!(response.unwrap().status, 200);
+        let setting = json!({ "leader-schedule-limit": 0 });
+        pd_api::post(pd.address(), "config", &setting)
+            .await
+            .unwrap();
     }
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
+    until_replicated(&endpoint).await;
     (pd, servers)
-}
-
-/// Returns the status of a store's replica of a region.
-async fn replica_status(server: &TikvServer, region_id: u64) -> Value {
-    let response = get(server.status_address(), &format!("/region/{region_id}")).await;
-
-    response.unwrap().body.parse().unwrap()
 }
 
 /// Waits until a store has truncated the Raft log of a region beyond `index`.
 async fn until_truncated_beyond(server: &TikvServer, region_id: u64, index: u64) {
-    let mut wait = Wait::up_to(TIMEOUT);
+    let path = format!("/region/{region_id}");
+    let status = || get_json(server.status_address(), &path);
+    let is_beyond =
+        |status: &Value| status["raft_apply"]["truncated_state"]["index"].as_u64() > Some(index);
 
-    loop {
-        let status = replica_status(server, region_id).await;
-        let truncated_index = status["raft_apply"]["truncated_state"]["index"].as_u64();
-        if truncated_index.is_some_and(|truncated_index| truncated_index > index) {
-            return;
-        }
-
-        wait.pause(format!("no log GC: {status}")).await;
-    }
+    poll_until(TIMEOUT, status, is_beyond).await;
 }
 
 #[tokio::test]
@@ -173,13 +148,10 @@ async fn a_store_catches_up_through_a_snapshot() {
 /// Overwrites a few keys with `mib` MiB of data that does not compress.
 async fn overwrite(server: &TikvServer, mib: usize) {
     let client = clients::raw(server).await;
-    let mut value = vec![0; 256 << 10];
-    rand::fill(&mut value[..]);
+    let value = incompressible(256 << 10);
     for n in 0..mib * 4 {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        while let Err(error) = client.put(format!("big-{}", n % 8), value.clone()).await {
-            assert!(Instant::now() < deadline, "write {n}: {error}");
-        }
+        let key = format!("big-{}", n % 8);
+        retry(TIMEOUT, || client.put(key.clone(), value.clone())).await;
     }
 }
 
@@ -227,12 +199,8 @@ async fn returning_store_gets_its_backlog_without_overflowing_the_queues() {
 async fn fill(server: &TikvServer, count: usize, mut after_each: impl FnMut()) {
     let client = clients::raw(server).await;
     for n in 0..count {
-        let mut value = vec![0; 256 << 10];
-        rand::fill(&mut value[..]);
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        while let Err(error) = client.put(format!("big-{n:04}"), value.clone()).await {
-            assert!(Instant::now() < deadline, "write {n}: {error}");
-        }
+        let value = incompressible(256 << 10);
+        retry(TIMEOUT, || client.put(format!("big-{n:04}"), value.clone())).await;
         after_each();
     }
 }
@@ -274,22 +242,14 @@ async fn few_snapshots_exist_at_once_and_none_outlasts_its_receiver() {
     );
     let pd = PdServer::start().await.unwrap();
     let endpoint = pd.address().to_string();
-    let server = || {
-        TikvServer::builder()
-            .pd_endpoints(&endpoint)
-            .config(&config)
-    };
-    let leader = server().start().await.unwrap();
+    let leader = start_store(&pd, &config).await;
     fill(&leader, 3 * REGIONS, || ()).await;
     until(&endpoint, ("splits", REGIONS), |_, _| true).await;
     let made = leader.data_dir().join("moving/made");
     let snapshots = || std::fs::read_dir(&made).map_or(0, Iterator::count);
 
     // Every region needs a snapshot for the new stores.
-    let mut others = [
-        server().start().await.unwrap(),
-        server().start().await.unwrap(),
-    ];
+    let mut others = start_stores(&pd, 2, &config).await;
     let (mut ticks, mut most) = (interval(Duration::from_millis(20)), 0);
     let deadline = Instant::now() + time_limit(TIMEOUT);
     while most < 2 {

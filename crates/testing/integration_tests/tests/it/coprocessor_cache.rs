@@ -1,31 +1,24 @@
 //! The fields of a coprocessor response on which TiDB's cache relies.
 
-use kvproto::coprocessor::Request;
-use kvproto::kvrpcpb::{CommitRequest, PrewriteRequest};
-use protobuf::Message as _;
 use test_case::test_case;
 use test_cluster::TikvServer;
+use test_tools::requests;
 use tipb::{DAGRequest, ExecType, ExprType, ScalarFuncSig};
 
-use crate::wire::{Outcome, Wire, put};
+use crate::wire::{Wire, coprocessor};
 
 fn key(handle: u8) -> Vec<u8> {
     [&b"t\x80\0\0\0\0\0\0\x01_r\x80\0\0\0\0\0\0"[..], &[handle]].concat()
 }
 
 async fn lock(wire: &Wire, ts: u64) {
-    let outcome = wire.try_with(|it: &mut PrewriteRequest| {
-        (it.primary_lock, it.start_version) = (key(1), ts);
-        it.mutations = vec![put(&key(1), &[0])].into();
-    });
-    assert!(matches!(outcome.await, Outcome::Done(_)));
+    let mut request = requests::prewrite([requests::put(key(1), [0])], ts);
+    request.set_lock_ttl(1);
+    wire.serve(request).await;
 }
 
 async fn commit(wire: &Wire, ts: u64) {
-    let outcome = wire.try_with(|it: &mut CommitRequest| {
-        (it.keys, it.start_version, it.commit_version) = (vec![key(1)].into(), ts, ts + 1);
-    });
-    assert!(matches!(outcome.await, Outcome::Done(_)));
+    wire.serve(requests::commit([key(1)], ts, ts + 1)).await;
 }
 
 #[test_case(9, false; "forward")]
@@ -40,11 +33,9 @@ async fn result_is_cached_only_while_it_holds_at_later_timestamps(end: u8, is_re
         .mut_tbl_scan()
         .set_desc(is_reversed);
     let send = |plan: &DAGRequest, ts, version| {
-        let mut request = Request::default();
-        (request.tp, request.data, request.start_ts) = (103, plan.write_to_bytes().unwrap(), ts);
-        (request.is_cache_enabled, request.cache_if_match_version) = (true, version);
-        let range = request.ranges.push_default();
-        (range.start, range.end) = (key(1), key(end));
+        let mut request = coprocessor(103, plan, key(1)..key(end), ts);
+        request.set_is_cache_enabled(true);
+        request.set_cache_if_match_version(version);
         wire.call(request)
     };
     lock(&wire, 10).await;

@@ -1,6 +1,6 @@
 //! Coprocessor results at both extremes: of a region without rows, and of a full region.
 
-use kvproto::coprocessor::{Request, Response};
+use kvproto::coprocessor::Response;
 use protobuf::Message;
 use test_cluster::TikvServer;
 use tikv_client::TransactionClient;
@@ -10,7 +10,8 @@ use tipb::{
 };
 
 use crate::clients;
-use crate::wire::Wire;
+use crate::servers::start_one_region;
+use crate::wire::{Wire, coprocessor};
 
 const DAG: i64 = 103;
 const ANALYZE: i64 = 104;
@@ -27,8 +28,7 @@ struct Table {
 
 impl Table {
     async fn start(config: &str) -> Table {
-        let builder = TikvServer::builder().one_region().config(config);
-        let server = builder.start().await.unwrap();
+        let server = start_one_region(config).await;
         Table {
             wire: Wire::connect(&server).await,
             client: clients::transactional(&server).await,
@@ -43,11 +43,8 @@ impl Table {
         row.extend(bytes.to_le_bytes());
         row.extend(vec![b'v'; bytes.into()]);
 
-        let mut txn = clients::begin(&self.client).await;
-        for handle in handles {
-            txn.put(row_key(handle), row.clone()).await.unwrap();
-        }
-        txn.commit().await.unwrap();
+        let rows = handles.map(|handle| (row_key(handle), row.clone()));
+        clients::write_all(&self.client, rows).await;
 
         // The client commits the secondary keys in the background. A scan resolves their locks.
         let mut reader = clients::begin(&self.client).await;
@@ -58,14 +55,8 @@ impl Table {
 
     /// Runs a plan on the whole table, without paging.
     async fn run(&self, kind: i64, plan: &dyn Message) -> Response {
-        let mut request = Request::default();
-        request.set_tp(kind);
-        request.set_data(plan.write_to_bytes().unwrap());
-        request.set_start_ts(clients::timestamp(&self.client).await);
-
-        let range = request.ranges.push_default();
-        range.set_start(row_key(0));
-        range.set_end(row_key(u16::MAX));
+        let ts = clients::timestamp(&self.client).await;
+        let request = coprocessor(kind, plan, row_key(0)..row_key(u16::MAX), ts);
         self.wire.call(request).await
     }
 }
@@ -125,9 +116,7 @@ async fn response_of_a_region_without_rows_has_data() {
     assert_all_responses_have_data(&table).await;
 
     table.insert(0..1, 1).await;
-    let mut txn = clients::begin(&table.client).await;
-    txn.delete(row_key(0)).await.unwrap();
-    txn.commit().await.unwrap();
+    clients::delete(&table.client, row_key(0)).await;
     assert_all_responses_have_data(&table).await;
 }
 

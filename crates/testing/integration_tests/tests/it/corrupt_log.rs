@@ -18,29 +18,25 @@ use crate::clients;
 use crate::failures::eventually;
 use crate::replicas::{until, voters};
 use crate::router::Router;
+use crate::servers::{
+    FAST_ELECTIONS, data_files, start_pd_of_one_region, start_stores, until_logged,
+};
 
 const SIGABRT: i32 = 6;
 /// Timeout for the panic, and for the exit that follows it.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Elections within 1 to 2 s.
-const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\
-    pd-heartbeat-tick-interval = \"1s\"\npd-store-heartbeat-tick-interval = \"1s\"";
 /// Far below the size at which the Raft log compresses a batch, so the files hold it verbatim.
 const VALUE: &[u8] = b"an entry that is damaged on disk";
 
 /// Returns the file and offset of each copy of [`VALUE`] in the Raft log of a server.
 fn copies(server: &TikvServer) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(server.data_dir().join("raft")).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension() == Some("raftlog".as_ref()) {
-            let bytes = fs::read(&path).unwrap();
-            let windows = (0..).zip(bytes.windows(VALUE.len()));
-            found.extend(
-                windows
-                    .filter(|it| it.1 == VALUE)
-                    .map(|it| (path.clone(), it.0)),
-            );
+    for path in data_files(server, "raft", "raftlog") {
+        let bytes = fs::read(&path).unwrap();
+        for (offset, window) in (0..).zip(bytes.windows(VALUE.len())) {
+            if window == VALUE {
+                found.push((path.clone(), offset));
+            }
         }
     }
     found
@@ -58,14 +54,10 @@ fn corrupt_entry(server: &TikvServer) {
 
 async fn one_region() -> (PdServer, Vec<TikvServer>) {
     // A standalone PD stays available while the stores fail.
-    let one_region = vec!["--separate-keyspaces=false".to_owned()];
-    let pd = PdServer::start_with(one_region).await.unwrap();
+    let pd = start_pd_of_one_region().await;
+    let servers = start_stores(&pd, 3, FAST_ELECTIONS).await;
+
     let endpoint = pd.address().to_string();
-    let mut servers = Vec::new();
-    for _ in 0..3 {
-        let builder = TikvServer::builder().pd_endpoints(endpoint.clone());
-        servers.push(builder.config(CONFIG).start().await.unwrap());
-    }
     let replicated = ("three replicas", 1);
     until(&endpoint, replicated, |region, _| voters(region) == 3).await;
     (pd, servers)
@@ -90,10 +82,7 @@ async fn start_quarantines_only_the_replica_with_a_corrupt_unapplied_entry() {
     corrupt_entry(&server);
 
     server.restart().await.unwrap();
-    eventually("a quarantine", || {
-        server.log().contains("region is corrupt")
-    })
-    .await;
+    until_logged(&server, "region is corrupt").await;
 
     // A new cluster has this key in its last region.
     let mut router = Router::new(&server.pd_endpoints()[0], APIVersion::V1);

@@ -5,21 +5,18 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use test_case::test_case;
-use test_cluster::TikvServer;
+use test_cluster::{PdServer, TikvServer};
 
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;
-use crate::failures::{ctl, eventually, text};
+use crate::failures::{ctl, ctl_succeeds, eventually, text};
 use crate::healing::until_consistent;
+use crate::servers::{data_files, until_logged};
 
 const ROWS: u32 = 100;
 
 pub(crate) fn ssts(server: &TikvServer) -> Vec<PathBuf> {
-    let entries = fs::read_dir(server.data_dir().join("db")).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    paths
-        .filter(|path| path.extension() == Some("sst".as_ref()))
-        .collect()
+    data_files(server, "db", "sst")
 }
 
 /// Flips a bit in a data block in the middle of an SST.
@@ -33,8 +30,7 @@ pub(crate) fn flip_bit(path: &Path) {
 }
 
 pub(crate) fn compact(pd: &[String]) {
-    let output = ctl(pd, "compact");
-    assert!(output.status.success(), "{}", text(&output));
+    ctl_succeeds(pd, "compact");
 }
 
 fn sst_of_rows(server: &TikvServer) -> PathBuf {
@@ -52,6 +48,16 @@ fn corrupt_sst_of_rows(server: &TikvServer) -> PathBuf {
 async fn write_rows(server: &TikvServer) {
     let rows = (0..ROWS).map(|row| (format!("k{row:03}"), vec![7; 4000]));
     clients::raw(server).await.batch_put(rows).await.unwrap();
+}
+
+/// Starts three stores, and waits until each has the rows. Also returns the endpoint of PD.
+async fn stores_with_rows(config: &str) -> (PdServer, Vec<TikvServer>, String) {
+    let (pd, servers) = three_stores(config).await;
+    let endpoint = pd.address().to_string();
+
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+    (pd, servers, endpoint)
 }
 
 async fn count_rows(server: &TikvServer) -> tikv_client::Result<u32> {
@@ -72,11 +78,8 @@ async fn until_status_reports_corruption(pd: &[String]) {
 
 #[tokio::test]
 async fn corrupt_sst_of_a_leader_is_deleted_and_its_replicas_are_replaced() {
-    let (pd, mut servers) = three_stores(CONFIG).await;
-    let endpoint = pd.address().to_string();
+    let (_pd, mut servers, endpoint) = stores_with_rows(CONFIG).await;
     let pd = [endpoint.clone()];
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
     compact(&pd);
 
     // The first store leads all regions, and its SST also holds the store's identity.
@@ -97,10 +100,7 @@ async fn corrupt_sst_of_a_leader_is_deleted_and_its_replicas_are_replaced() {
 #[tokio::test]
 async fn scrub_heals_a_file_of_a_follower_that_nothing_else_reads() {
     let config = format!("rocksdb.scrub-interval = '500ms'\n{CONFIG}");
-    let (pd, servers) = three_stores(&config).await;
-    let endpoint = pd.address().to_string();
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
+    let (_pd, servers, endpoint) = stores_with_rows(&config).await;
     compact(std::slice::from_ref(&endpoint));
 
     let sst = corrupt_sst_of_rows(&servers[1]);
@@ -123,19 +123,13 @@ fn damage_footer(path: &Path) {
 #[tokio::test]
 async fn scrub_heals_an_open_file_that_would_fail_a_start(damage: fn(&Path)) {
     let config = format!("rocksdb.scrub-interval = '500ms'\n{CONFIG}");
-    let (pd, mut servers) = three_stores(&config).await;
-    let endpoint = pd.address().to_string();
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
+    let (_pd, mut servers, endpoint) = stores_with_rows(&config).await;
     compact(std::slice::from_ref(&endpoint));
 
     // The check makes each store open its new file.
     until_consistent(&endpoint).await;
     damage(&sst_of_rows(&servers[1]));
-    eventually("the deletion of the file", || {
-        servers[1].log().contains("corrupt SST is deleted")
-    })
-    .await;
+    until_logged(&servers[1], "corrupt SST is deleted").await;
     until_consistent(&endpoint).await;
 
     kill(&mut servers[1], &endpoint).await;
@@ -148,11 +142,8 @@ async fn scrub_heals_an_open_file_that_would_fail_a_start(damage: fn(&Path)) {
 
 #[tokio::test]
 async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
-    let (pd, mut servers) = three_stores(CONFIG).await;
-    let endpoint = pd.address().to_string();
+    let (_pd, mut servers, endpoint) = stores_with_rows(CONFIG).await;
     let pd = [endpoint.clone()];
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
 
     // The restart flushes the rows into an SST of level 0.
     kill(&mut servers[1], &endpoint).await;
@@ -178,10 +169,7 @@ async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
 
 #[tokio::test]
 async fn compaction_goes_on_after_a_store_that_fails() {
-    let (pd, mut servers) = three_stores(CONFIG).await;
-    let endpoint = pd.address().to_string();
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
+    let (_pd, mut servers, endpoint) = stores_with_rows(CONFIG).await;
 
     servers[0].kill().unwrap();
     let output = ctl(&[endpoint], "compact");
@@ -216,11 +204,8 @@ async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
 async fn two_corrupt_replicas_are_replaced_one_after_the_other() {
     let config =
         format!("{CONFIG}\nstore-pool-size = 3\napply-pool-size = 2\nmax-inline-round-time = '0s'");
-    let (pd, servers) = three_stores(&config).await;
-    let endpoint = pd.address().to_string();
+    let (_pd, servers, endpoint) = stores_with_rows(&config).await;
     let pd = [endpoint.clone()];
-    write_rows(&servers[0]).await;
-    until_consistent(&endpoint).await;
     compact(&pd);
 
     let ssts = [&servers[0], &servers[1]].map(corrupt_sst_of_rows);

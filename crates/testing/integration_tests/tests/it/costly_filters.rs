@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use kvproto::coprocessor::Request;
-use protobuf::Message as _;
 use sql_scripts::{Plan, Table};
 use test_cluster::{TikvServer, get};
 use tikv_client::TransactionClient;
 
 use crate::clients;
 use crate::failures::eventually;
-use crate::wire::Wire;
+use crate::servers::{count_threads, start_one_region};
+use crate::wire::{Wire, coprocessor};
 
 const DAG: i64 = 103;
 const TABLE_ID: i64 = 1;
@@ -31,12 +31,7 @@ impl Store {
     /// Each row has an array of 30,000 different arrays.
     async fn start() -> Store {
         let config = "readpool.unified.max-thread-count = 2";
-        let server = TikvServer::builder()
-            .one_region()
-            .config(config)
-            .start()
-            .await
-            .unwrap();
+        let server = start_one_region(config).await;
         let client = clients::transactional(&server).await;
 
         let table = Table::parse("a json");
@@ -45,11 +40,8 @@ impl Store {
 
         // A transaction of one key leaves no lock behind.
         for handle in 0..ROWS {
-            let mut txn = clients::begin(&client).await;
-            txn.put(Table::row_key(TABLE_ID, handle), row.clone())
-                .await
-                .unwrap();
-            txn.commit().await.unwrap();
+            let key = Table::row_key(TABLE_ID, handle);
+            clients::write_all(&client, [(key, row.clone())]).await;
         }
 
         Store {
@@ -69,15 +61,9 @@ impl Store {
         ];
         let plan = Plan::parse(&self.table, executors);
 
-        let mut request = Request::default();
-        request.set_tp(DAG);
-        request.set_data(plan.request.write_to_bytes().unwrap());
-        request.set_start_ts(clients::timestamp(&self.client).await);
-
-        let range = request.ranges.push_default();
-        range.set_start(Table::row_key(TABLE_ID, 0));
-        range.set_end(Table::row_key(TABLE_ID, ROWS));
-        request
+        let keys = Table::row_key(TABLE_ID, 0)..Table::row_key(TABLE_ID, ROWS);
+        let ts = clients::timestamp(&self.client).await;
+        coprocessor(DAG, &plan.request, keys, ts)
     }
 
     /// Searches the arrays for each of their elements, 200 times.
@@ -87,16 +73,9 @@ impl Store {
         self.request(&[condition; 200].join(", ")).await
     }
 
-    fn own_threads(&self) -> usize {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.pid())).unwrap();
-        let paths = threads.map(|thread| thread.unwrap().path().join("comm"));
-
-        let names = paths.flat_map(std::fs::read_to_string);
-        names.filter(|name| name.starts_with("slow-read")).count()
-    }
-
     async fn until_own_threads(&self, count: usize) {
-        eventually("the number of threads", || self.own_threads() == count).await;
+        let is_reached = || count_threads(&self.server, "slow-read") == count;
+        eventually("the number of threads", is_reached).await;
     }
 }
 

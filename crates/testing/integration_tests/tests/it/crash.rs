@@ -27,7 +27,7 @@ use test_cluster::TikvServer;
 use test_tools::bank::Bank;
 use test_tools::crashes::{Counters, Registers, Value};
 use test_tools::timestamps::Timestamps;
-use tikv_client::{KvPair, RawClient, Transaction, TransactionClient};
+use tikv_client::{KvPair, RawClient, Transaction};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
@@ -169,12 +169,8 @@ impl Crashes {
 /// Writes the opening balances.
 async fn open_accounts(server: &TikvServer) {
     let client = clients::transactional(server).await;
-    let mut opening = clients::begin(&client).await;
-    for account in 0..ACCOUNTS {
-        let balance = OPENING_BALANCE.to_string();
-        opening.put(account_key(account), balance).await.unwrap();
-    }
-    opening.commit().await.unwrap();
+    let opening = |account| (account_key(account), OPENING_BALANCE.to_string());
+    clients::write_all(&client, (0..ACCOUNTS).map(opening)).await;
 }
 
 fn runtime() -> Runtime {
@@ -378,6 +374,3 @@ fn a_server_that_forgets_is_caught() {
     let output = format!("{error:?}");
     assert!(output.contains("acknowledged"), "{output}");
 }
-
-/// The client type is named here once, so that the load needs no other.
-type Client = TransactionClient;

@@ -2,15 +2,20 @@
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
-use kvproto::kvrpcpb::{Op, PessimisticLockRequest, PrewriteRequest};
+use kvproto::kvrpcpb::Op;
 use serde_json::{Value, json};
-use test_cluster::{TikvServer, binaries};
+use test_cluster::{TikvServer, binaries, poll_until};
+use test_tools::requests;
 use test_tools::tier::time_limit;
 
+use crate::clients;
+use crate::wire::Wire;
+
 /// The tool with the address of its cluster.
-struct Ctl {
-    pd: String,
+pub(crate) struct Ctl {
+    pub(crate) pd: String,
 }
 
 impl Ctl {
@@ -20,21 +25,19 @@ impl Ctl {
         }
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binaries::tikv_ctl().unwrap());
         command.args(["--pd", &self.pd]).args(arguments);
+        command.stdin(Stdio::null());
         command
     }
 
-    fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap()
+    pub(crate) fn run(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().unwrap()
     }
 
     /// Runs a command that must succeed, and returns its output.
-    fn says(&self, arguments: &[&str]) -> String {
+    pub(crate) fn says(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {errors}");
@@ -44,7 +47,7 @@ impl Ctl {
             .to_owned()
     }
 
-    fn json(&self, arguments: &[&str]) -> Value {
+    pub(crate) fn json(&self, arguments: &[&str]) -> Value {
         let text = self.says(&[&["--json"], arguments].concat());
         serde_json::from_str(&text).unwrap()
     }
@@ -213,8 +216,8 @@ fn commands_without_a_cluster() {
 async fn locks_and_what_blocks_a_key() {
     let mut server = TikvServer::builder().one_region().start().await.unwrap();
     let ctl = Ctl::of(&server);
-    let client = crate::clients::transactional(&server).await;
-    let wire = crate::wire::Wire::connect(&server).await;
+    let client = clients::transactional(&server).await;
+    let wire = Wire::connect(&server).await;
     ctl.says(&["txn", "put", "b", "old"]);
     assert_eq!(ctl.says(&["locks"]), "(0 found)");
     let free = ctl.json(&["explain-key", "b"]);
@@ -223,7 +226,7 @@ async fn locks_and_what_blocks_a_key() {
     assert_eq!(free["next"], "nothing: no lock is on this key");
 
     const TTL_MS: u64 = 600_000;
-    let start_ts = crate::clients::timestamp(&client).await;
+    let start_ts = clients::timestamp(&client).await;
     wire.prewrite(b"a", &[b"a", b"b"], start_ts, TTL_MS).await;
     let locks = ctl.json(&["locks"]);
     assert_eq!(locks.as_array().unwrap().len(), 2);
@@ -256,12 +259,9 @@ async fn locks_and_what_blocks_a_key() {
     assert!(text.contains("next    wait, or stop the client"), "{text}");
 
     // The client crashes after it commits the primary, so nothing is lost.
-    let commit_ts = crate::clients::timestamp(&client).await;
-    let mut commit = kvproto::kvrpcpb::CommitRequest::default();
-    commit.mut_keys().push(b"a".to_vec());
-    commit.set_start_version(start_ts);
-    commit.set_commit_version(commit_ts);
-    wire.call(commit).await;
+    let commit_ts = clients::timestamp(&client).await;
+    wire.call(requests::commit(["a"], start_ts, commit_ts))
+        .await;
     let committed = ctl.json(&["explain-key", "b"]);
     assert_eq!(
         committed["transaction"],
@@ -285,17 +285,13 @@ async fn locks_and_what_blocks_a_key() {
 async fn explain_key_checks_shared_locks_and_async_commit_secondaries() {
     let mut server = TikvServer::builder().one_region().start().await.unwrap();
     let ctl = Ctl::of(&server);
-    let client = crate::clients::transactional(&server).await;
-    let wire = crate::wire::Wire::connect(&server).await;
+    let client = clients::transactional(&server).await;
+    let wire = Wire::connect(&server).await;
     for primary in ["p", "q"] {
-        let start_ts = crate::clients::timestamp(&client).await;
-        let mut lock = PessimisticLockRequest::default();
-        let mut mutation = crate::wire::put(b"shared", b"");
-        mutation.set_op(Op::SharedPessimisticLock);
-        lock.mut_mutations().push(mutation);
+        let start_ts = clients::timestamp(&client).await;
+        let mut lock = requests::pessimistic_lock(["shared"], start_ts, start_ts);
+        lock.mutations[0].set_op(Op::SharedPessimisticLock);
         lock.set_primary_lock(primary.into());
-        lock.set_start_version(start_ts);
-        lock.set_for_update_ts(start_ts);
         lock.set_lock_ttl(600_000);
         let response = wire.call(lock).await;
         assert!(response.get_errors().is_empty(), "{response:?}");
@@ -311,33 +307,21 @@ async fn explain_key_checks_shared_locks_and_async_commit_secondaries() {
         "q"
     );
 
-    for (primary, secondary, state) in [(b"a", b"b", "all-locked"), (b"c", b"d", "incomplete")] {
-        let start_ts = crate::clients::timestamp(&client).await;
-        let mut prewrite = PrewriteRequest::default();
-        prewrite
-            .mut_mutations()
-            .push(crate::wire::put(primary, b"v"));
+    for (primary, secondary, state) in [("a", "b", "all-locked"), ("c", "d", "incomplete")] {
+        let start_ts = clients::timestamp(&client).await;
+        let mut prewrite = requests::prewrite([requests::put(primary, "v")], start_ts);
         if state == "all-locked" {
-            prewrite
-                .mut_mutations()
-                .push(crate::wire::put(secondary, b"v"));
+            prewrite.mutations.push(requests::put(secondary, "v"));
         }
-        prewrite.set_primary_lock(primary.to_vec());
-        prewrite.set_start_version(start_ts);
         prewrite.set_lock_ttl(1);
         prewrite.set_use_async_commit(true);
-        prewrite.mut_secondaries().push(secondary.to_vec());
+        prewrite.mut_secondaries().push(secondary.into());
         let response = wire.call(prewrite).await;
         assert!(response.get_min_commit_ts() > start_ts, "{response:?}");
-        let deadline = tokio::time::Instant::now() + time_limit(std::time::Duration::from_secs(20));
-        let key = String::from_utf8(primary.to_vec()).unwrap();
-        let reported = loop {
-            let reported = ctl.json(&["explain-key", &key]);
-            if reported["transaction"]["state"] != "alive" {
-                break reported;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "{reported}");
-        };
+
+        let explain = async || ctl.json(&["explain-key", primary]);
+        let has_expired = |reported: &Value| reported["transaction"]["state"] != "alive";
+        let reported = poll_until(Duration::from_secs(20), explain, has_expired).await;
         assert_eq!(reported["transaction"]["state"], state, "{reported}");
     }
     server.stop().await.unwrap();
@@ -350,7 +334,7 @@ async fn keys_of_a_keyspace() {
     let server = TikvServer::builder().config(format).start();
     let mut server = server.await.unwrap();
     let ctl = Ctl::of(&server);
-    let client = crate::clients::transactional_in_keyspace(&server).await;
+    let client = clients::transactional_in_keyspace(&server).await;
     let mut holder = client.begin_pessimistic().await.unwrap();
     holder.lock_keys(["k".to_owned()]).await.unwrap();
     let json = |arguments: &[&str]| ctl.json(&[&["--keyspace", "DEFAULT"], arguments].concat());
@@ -372,7 +356,7 @@ async fn keys_of_a_keyspace() {
 async fn explain_key_lists_lock_waiters() {
     let mut server = TikvServer::start().await.unwrap();
     let ctl = Ctl::of(&server);
-    let client = crate::clients::transactional(&server).await;
+    let client = clients::transactional(&server).await;
     let mut holder = client.begin_pessimistic().await.unwrap();
     holder.lock_keys(["k".to_owned()]).await.unwrap();
     let mut waiter = client.begin_pessimistic().await.unwrap();
@@ -381,7 +365,7 @@ async fn explain_key_lists_lock_waiters() {
         drop(waiter.lock_keys(["k".to_owned()]).await);
         waiter.rollback().await
     });
-    let deadline = tokio::time::Instant::now() + time_limit(std::time::Duration::from_secs(20));
+    let deadline = tokio::time::Instant::now() + time_limit(Duration::from_secs(20));
     let reported = loop {
         let reported = ctl.json(&["explain-key", "k"]);
         if reported["waiters"][0]["start-ts"] == waits_as {

@@ -1,40 +1,20 @@
 //! Listing and changing regions on three stores with `tikv-ctl`.
 
-use std::net::SocketAddr;
-use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{PdServer, TikvServer, Wait, binaries, request};
+use test_cluster::{PdServer, TikvServer, pd_api, poll_until};
 
+use crate::ctl::Ctl;
 use crate::pd_ctl::Admin;
+use crate::servers::{start_pd_of_one_region, start_stores};
 
 const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// For the tool; a change takes about a second.
 const WAIT: [&str; 2] = ["--wait", "60s"];
 
-/// The tool with the address of its cluster.
-struct Ctl {
-    pd: SocketAddr,
-}
-
 impl Ctl {
-    fn run(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command.args(["--pd", &self.pd.to_string()]).args(arguments);
-        command.stdin(Stdio::null()).output().unwrap()
-    }
-
-    /// Runs a command that must succeed, and returns its output.
-    fn says(&self, arguments: &[&str]) -> String {
-        let output = self.run(arguments);
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments:?}: {errors}");
-        let text = String::from_utf8(output.stdout).unwrap();
-        text.trim_end().to_owned()
-    }
-
     fn regions(&self, arguments: &[&str]) -> Vec<Value> {
         let text = self.says(&[&["--json", "regions"], arguments].concat());
         serde_json::from_str(&text).unwrap()
@@ -48,7 +28,7 @@ impl Ctl {
     }
 
     /// Runs a command that must fail, but not with a usage error, and returns its error.
-    fn complains(&self, arguments: &[&str]) -> String {
+    fn fails(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -56,14 +36,7 @@ impl Ctl {
 
     /// Polls the region of a key until a condition holds.
     async fn until(&self, key: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let mut wait = Wait::up_to(TIMEOUT);
-        loop {
-            let region = self.region(key);
-            if is_so(&region) {
-                return region;
-            }
-            wait.pause(&region).await;
-        }
+        poll_until(TIMEOUT, async || self.region(key), is_so).await
     }
 }
 
@@ -76,25 +49,18 @@ fn voters(region: &Value) -> Vec<u64> {
 
 /// Starts three stores with one region, which PD no longer schedules.
 async fn cluster() -> (PdServer, Vec<TikvServer>, Ctl) {
-    let pd = PdServer::start_with(vec!["--separate-keyspaces=false".to_owned()]);
-    let pd = pd.await.unwrap();
-    let ctl = Ctl { pd: pd.address() };
-    let mut servers = Vec::new();
-    for _ in 0..3 {
-        let server = TikvServer::builder().config(QUICK);
-        let server = server.pd_endpoints(pd.address().to_string()).start();
-        servers.push(server.await.unwrap());
-    }
+    let pd = start_pd_of_one_region().await;
+    let servers = start_stores(&pd, 3, QUICK).await;
+    let ctl = Ctl {
+        pd: pd.address().to_string(),
+    };
+
     let is_whole = |region: &Value| voters(region).len() == 3 && region["health"] == "ok";
     ctl.until("k", is_whole).await;
     let still = json!({
         "replica-schedule-limit": 0, "region-schedule-limit": 0, "leader-schedule-limit": 0,
     });
-    let still = still.to_string();
-    let json = [("Content-Type", "application/json")];
-    let path = "/pd/api/v1/config";
-    let response = request(pd.address(), "POST", path, &json, still.as_bytes()).await;
-    assert_eq!(response.unwrap().status, 200);
+    pd_api::post(pd.address(), "config", &still).await.unwrap();
     (pd, servers, ctl)
 }
 
@@ -115,8 +81,7 @@ async fn regions_are_shown_and_changed() {
     assert_eq!(ctl.says(&transfer), format!("{led} already"));
     let region = ctl.region("k");
     assert_eq!(region["leader-store"], next);
-    let explained: Value =
-        serde_json::from_str(&ctl.says(&["--json", "explain-key", "k"])).unwrap();
+    let explained = ctl.json(&["explain-key", "k"]);
     assert_eq!(explained["region"]["leader-store"], next);
     assert_eq!(
         explained["region"]["leader-address"],
@@ -180,7 +145,7 @@ async fn regions_are_shown_and_changed() {
             "does not contain \"z\": its range is \"\" to \"m\"",
         ),
     ] {
-        let reported = ctl.complains(arguments);
+        let reported = ctl.fails(arguments);
         assert!(reported.contains(complaint), "{reported}");
     }
     for server in &mut servers {

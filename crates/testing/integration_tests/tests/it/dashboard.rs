@@ -4,15 +4,17 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::{ChannelBuilder, Environment};
-use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
-use serde_json::Value;
+use kvproto::pdpb::UpdateServiceGCSafePointRequest;
+use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, TikvServer, Wait, binaries, get, request};
+use test_cluster::{Cluster, Process, TikvServer, Wait, get, request};
 use test_tools::tier::time_limit;
+
+use crate::ctl::Ctl;
+use crate::servers::{get_json, set_config};
+use crate::wire::pd_client;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const OVERVIEW: &str = "/dashboard/overview.json";
@@ -40,15 +42,11 @@ async fn overview_when(pd: SocketAddr, holds: impl Fn(&Value) -> bool) -> Value 
 /// Starts a server with two regions, split at [`MARKUP_KEY`]. Returns it with the address of PD.
 async fn server_with_split() -> (TikvServer, SocketAddr) {
     let server = TikvServer::builder().one_region().start().await.unwrap();
-    let pd: SocketAddr = server.pd_endpoints()[0].parse().unwrap();
+    let pd = server.pd_address();
     let overview = overview_when(pd, |it| it["regions"][0]["leader"].is_string()).await;
     let region_id = overview["regions"][0]["id"].as_str().unwrap();
-    let split = Command::new(binaries::tikv_ctl().unwrap())
-        .args(["--pd", &pd.to_string(), "split-region", region_id])
-        .args([MARKUP_KEY, "--wait", "60s"])
-        .output()
-        .unwrap();
-    assert!(split.status.success(), "{split:?}");
+    let ctl = Ctl { pd: pd.to_string() };
+    ctl.says(&["split-region", region_id, MARKUP_KEY, "--wait", "60s"]);
     let is_split = |it: &Value| it["report"]["regions"] == 2 && it["regions"][1].is_object();
     overview_when(pd, is_split).await;
     (server, pd)
@@ -80,7 +78,7 @@ async fn render(chromium: &Path, pd: SocketAddr, fragment: &str) -> String {
 #[tokio::test]
 async fn dashboard_is_read_only_and_loads_no_outside_url() {
     let mut server = TikvServer::start().await.unwrap();
-    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let pd = server.pd_address();
     let redirect = get(pd, "/dashboard").await.unwrap();
     assert_eq!(
         (redirect.status, redirect.header("location")),
@@ -147,9 +145,7 @@ async fn overview_redacts_keys_with_redact_info_log() {
     let overview = overview_when(pd, |_| true).await;
     assert_eq!(ranges(&overview), [["", MARKUP_KEY], [MARKUP_KEY, ""]]);
 
-    let change = br#"{"security.redact-info-log": true}"#;
-    let response = request(server.status_address(), "POST", "/config", &[], change).await;
-    assert_eq!(response.unwrap().status, 200);
+    set_config(&server, json!({ "security.redact-info-log": true })).await;
     let overview = overview_when(pd, |_| true).await;
     assert_eq!(ranges(&overview), [["", "?"], ["?", ""]]);
     assert!(!overview.to_string().contains("onerror"), "{overview}");
@@ -225,7 +221,7 @@ fn event_texts(overview: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn unfinished_restore_is_a_job_and_its_barrier_is_listed() {
     let mut server = TikvServer::start().await.unwrap();
-    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let pd = server.pd_address();
     let client = client::Client::connect(&server.pd_endpoints()[0])
         .await
         .unwrap();
@@ -238,8 +234,7 @@ async fn unfinished_restore_is_a_job_and_its_barrier_is_listed() {
     barrier.set_safe_point(now.into_inner());
     barrier.set_TTL(3600);
 
-    let channel = ChannelBuilder::new(Arc::new(Environment::new(1))).connect(&pd.to_string());
-    let pd_client = PdClient::new(channel);
+    let pd_client = pd_client(&server);
     pd_client.update_service_gc_safe_point(&barrier).unwrap();
 
     let has_begun = |overview: &Value| event_texts(overview).contains(&"Began: a restore.");
@@ -312,8 +307,7 @@ async fn history_survives_the_pd_leader_and_shows_its_outage() {
 
     // A range that ends before the kill has no trace of it.
     let earlier = format!("{OVERVIEW}?seconds=300&until={}", before["unix-ms"]);
-    let earlier: Value =
-        serde_json::from_str(&get(survivor, &earlier).await.unwrap().body).unwrap();
+    let earlier = get_json(survivor, &earlier).await;
     assert!(
         !event_texts(&earlier)
             .iter()

@@ -9,17 +9,18 @@ use tempfile::TempDir;
 use test_cluster::{TikvServer, binaries, free_address};
 
 use crate::clients;
+use crate::failures::text;
+use crate::servers::data_files;
 
 /// Starts a server that is expected to fail, and returns its output.
-fn start_error(data_dir: &Path) -> String {
+pub(crate) fn start_error(data_dir: &Path) -> String {
     let mut command = Command::new(binaries::tikv_server().unwrap());
     command.args(["--data-dir", &data_dir.display().to_string()]);
     for flag in ["--addr", "--status-addr", "--pd-addr"] {
         command.args([flag, &free_address().to_string()]);
     }
     let output = command.output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
+    let said = text(&output);
     assert!(!output.status.success(), "it started: {said}");
     assert!(!said.contains("panicked"), "{said}");
     said
@@ -90,8 +91,7 @@ async fn start_removes_its_own_leftovers_and_reports_other_files() {
 
 #[tokio::test]
 async fn a_corrupt_directory_is_rejected() {
-    let mut server = TikvServer::start().await.unwrap();
-    let raw = clients::raw(&server).await;
+    let (mut server, raw) = clients::start_raw().await;
     raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
     server.stop().await.unwrap();
     let engine = server.data_dir().join("db");
@@ -160,10 +160,9 @@ async fn a_directory_without_its_last_log() {
     let raw = clients::raw(&server).await;
     raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
     server.kill().unwrap();
-    let last = |directory: &str, kind: &str| {
-        let files = files(&server.data_dir().join(directory)).into_iter();
-        let mut files = files.filter(|(path, _)| path.extension().is_some_and(|it| it == kind));
-        files.next_back().unwrap().0
+    let last = |directory, extension| {
+        let files = data_files(&server, directory, extension);
+        files.into_iter().max().unwrap()
     };
     let log = last("raft", "raftlog");
     let sound = fs::read(&log).unwrap();

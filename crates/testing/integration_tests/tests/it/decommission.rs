@@ -2,42 +2,42 @@
 //! the clients of a running cluster.
 
 use std::net::SocketAddr;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{PdServer, TikvServer, Wait, binaries, free_address};
+use test_cluster::{PdServer, TikvServer, free_address, poll_until};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::Instant;
 
-use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::until_replicated;
+use crate::servers::{FAST_ELECTIONS, start_stores};
+use crate::{clients, ctl, pd_members};
 
-/// Elections within 1 to 2 s, and heartbeats every second.
-const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\npd-heartbeat-tick-interval = \"1s\"\n\
-    pd-store-heartbeat-tick-interval = \"1s\"";
 const TIMEOUT: Duration = Duration::from_secs(50);
 /// Keys that are there at the end at least.
 const KEYS_MIN: usize = 500;
 
-/// `tikv-ctl` with these PD endpoints.
-#[derive(Clone)]
-struct Ctl(String);
+/// `tikv-ctl` for a test whose clients run on the same thread.
+struct Ctl {
+    blocking: ctl::Ctl,
+}
 
 impl Ctl {
     fn of(addresses: &[SocketAddr]) -> Ctl {
         let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-        Ctl(addresses.join(","))
+        let pd = addresses.join(",");
+        Ctl {
+            blocking: ctl::Ctl { pd },
+        }
     }
 
     /// Runs a command without blocking the test's other tasks.
     async fn run(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command.args(["--pd", &self.0]).args(arguments);
-        command.stdin(Stdio::null());
+        let mut command = self.blocking.command(arguments);
         let running = tokio::task::spawn_blocking(move || command.output().unwrap());
         running.await.unwrap()
     }
@@ -72,30 +72,16 @@ impl Ctl {
     }
 
     /// Polls the leaders until a condition holds.
-    async fn until_leaders(&self, what: &str, is_so: impl Fn(&[(u64, u64)]) -> bool) {
-        let mut wait = Wait::up_to(TIMEOUT);
-        loop {
-            let leaders = self.leaders().await;
-            if is_so(&leaders) {
-                return;
-            }
-            wait.pause(format!("{what}: {leaders:?}")).await;
-        }
+    async fn until_leaders(&self, is_so: impl Fn(&[(u64, u64)]) -> bool) {
+        poll_until(TIMEOUT, || self.leaders(), |leaders| is_so(leaders)).await;
     }
 }
 
 /// So many stores, and three replicas of everything.
 async fn cluster(count: usize) -> (PdServer, Vec<TikvServer>, Ctl) {
     let pd = PdServer::start().await.unwrap();
-    let endpoint = pd.address().to_string();
-    let mut servers = Vec::new();
-    for _ in 0..count {
-        let server = TikvServer::builder().config(QUICK);
-        let server = server.pd_endpoints(endpoint.clone()).start();
-        servers.push(server.await.unwrap());
-    }
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
+    let servers = start_stores(&pd, count, FAST_ELECTIONS).await;
+    until_replicated(&pd.address().to_string()).await;
     let ctl = Ctl::of(&[pd.address()]);
     (pd, servers, ctl)
 }
@@ -180,7 +166,8 @@ async fn a_store_is_decommissioned_while_clients_write() {
 #[tokio::test]
 async fn a_drained_store_has_no_leaders_until_the_drain_ends() {
     let (_pd, _servers, ctl) = cluster(3).await;
-    ctl.until_leaders("every store has leaders", |leaders| {
+    // Every store gets leaders.
+    ctl.until_leaders(|leaders| {
         let stores = leaders.iter().map(|(store, _)| store);
         stores.collect::<std::collections::BTreeSet<_>>().len() == 3
     })
@@ -211,24 +198,16 @@ async fn a_drained_store_has_no_leaders_until_the_drain_ends() {
     assert!(reported.contains("cannot hold leaders"), "{reported}");
 
     ctl.says(&["drain", "--end", &id]).await;
-    ctl.until_leaders("it leads again", |leaders| {
-        leaders.iter().any(|(store, _)| *store == drained)
-    })
-    .await;
+    ctl.until_leaders(|leaders| leaders.iter().any(|(store, _)| *store == drained))
+        .await;
 }
 
 #[tokio::test]
 async fn a_pd_member_is_removed_by_name() {
     let mut pd_addrs: Vec<PdServer> = Vec::new();
     for name in ["a", "b", "c"] {
-        let mut arguments = vec![
-            format!("--name={name}"),
-            "--peer-urls=http://127.0.0.1:0".to_owned(),
-        ];
-        if let Some(first) = pd_addrs.first() {
-            arguments.push(format!("--join=http://{}", first.address()));
-        }
-        pd_addrs.push(PdServer::start_with(arguments).await.unwrap());
+        let member = pd_members::start(name, &Vec::from_iter(pd_addrs.first())).await;
+        pd_addrs.push(member);
     }
     // The first endpoint is unreachable.
     let mut addresses = vec![free_address()];

@@ -1,19 +1,22 @@
 //! A disk fills up and is freed again: writes are rejected with a clear error, reads continue, no
 //! acknowledged write is lost, and service resumes automatically.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use kvproto::errorpb;
-use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDestroyRangeRequest};
+use kvproto::kvrpcpb::{RawDeleteRequest, RawPutRequest};
+use tempfile::TempDir;
 use test_case::test_case;
 use test_cluster::{SmallDisk, TikvServer, Wait};
+use test_tools::requests;
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
+use crate::clients::incompressible;
 use crate::encryption;
-use crate::failures::{ctl, text};
-use crate::wire::{Outcome, Wire};
+use crate::failures::{ctl, ctl_succeeds, text};
+use crate::servers::{data_files, start_one_region};
+use crate::wire::{Outcome, Wire, destroy_range};
 
 /// The server checks the disk every second; RocksDB, after an error of its own, every 5 s.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,15 +31,9 @@ struct Writer {
 
 impl Writer {
     async fn new(server: &TikvServer, value_bytes: usize) -> Writer {
-        // Nothing that compresses.
-        let mut state = 1u32;
-        let noise = std::iter::repeat_with(|| {
-            state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            (state >> 24) as u8
-        });
         Writer {
             wire: Wire::connect(server).await,
-            value: noise.take(value_bytes).collect(),
+            value: incompressible(value_bytes),
             next: 0,
             acknowledged: Vec::new(),
         }
@@ -48,14 +45,10 @@ impl Writer {
         self.next += 1;
         let mut value = self.value.clone();
         value[..4].copy_from_slice(&number.to_be_bytes());
-        let outcome = self
-            .wire
-            .try_with::<RawPutRequest>(|request| {
-                request.set_key(key(number));
-                request.set_value(value);
-            })
-            .await;
-        match outcome {
+
+        let mut request = requests::raw_put(key(number), value);
+        request.set_context(self.wire.ctx());
+        match self.wire.ask(&request).await {
             Outcome::Done(_) => {
                 self.acknowledged.push(number);
                 None
@@ -120,9 +113,7 @@ impl Writer {
 
     async fn check_acknowledged(&self) {
         for &number in &self.acknowledged {
-            let mut request = RawGetRequest::default();
-            request.set_key(key(number));
-            let response = self.wire.call(request).await;
+            let response = self.wire.call(requests::raw_get(key(number))).await;
             assert!(!response.has_region_error(), "{response:?}");
             assert!(!response.get_not_found(), "write {number} is lost");
             assert_eq!(response.get_value()[..4], number.to_be_bytes());
@@ -130,13 +121,10 @@ impl Writer {
     }
 }
 
-fn blob_files(server: &TikvServer) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(server.data_dir().join("db")).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-
-    paths
-        .filter(|path| path.extension() == Some("blob".as_ref()))
-        .collect()
+/// Starts a server on a small disk. The disk, which a test binds first, is dropped after it.
+async fn start_in(home: TempDir, config: &str) -> TikvServer {
+    let builder = TikvServer::builder().one_region().config(config);
+    builder.start_in(home).await.unwrap()
 }
 
 fn key(number: u32) -> Vec<u8> {
@@ -152,12 +140,7 @@ async fn writes_resume_after_another_process_fills_and_frees_the_disk(config: &s
     let Some((disk, home)) = SmallDisk::mount(192).unwrap() else {
         return;
     };
-    let mut server = TikvServer::builder()
-        .config(config)
-        .one_region()
-        .start_in(home)
-        .await
-        .unwrap();
+    let mut server = start_in(home, config).await;
     let mut writer = Writer::new(&server, 8 << 10).await;
     for round in 0..2 {
         for _ in 0..200 {
@@ -184,30 +167,17 @@ async fn writes_resume_after_another_process_fills_and_frees_the_disk(config: &s
     writer.check_acknowledged().await;
     assert_eq!(writer.write().await, None);
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 #[tokio::test]
 async fn a_store_that_has_used_up_its_capacity() {
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config("[raftstore]\ncapacity = \"96MiB\"\n[rocksdb]\nmax-total-wal-size = \"8MiB\"")
-        .start()
-        .await
-        .unwrap();
+    let config = "[raftstore]\ncapacity = \"96MiB\"\n[rocksdb]\nmax-total-wal-size = \"8MiB\"";
+    let mut server = start_one_region(config).await;
     let mut writer = Writer::new(&server, 1 << 20).await;
     writer.until_rejected().await;
     writer.check_acknowledged().await;
     // A request that frees space is accepted, and takes effect immediately.
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(b"disk".to_vec());
-    request.set_end_key(b"e".to_vec());
-    let response = writer.wire.call(request).await;
-    assert!(
-        !response.has_region_error() && response.get_error().is_empty(),
-        "{response:?}"
-    );
+    writer.wire.serve(destroy_range(b"disk", b"e")).await;
     writer.acknowledged.clear();
     writer.until_accepted().await;
     writer.check_acknowledged().await;
@@ -217,12 +187,7 @@ async fn a_store_that_has_used_up_its_capacity() {
 #[tokio::test]
 async fn a_store_that_has_filled_itself_is_emptied_by_deletions() {
     let config = "[raftstore]\ncapacity = \"96MiB\"";
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(config)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_one_region(config).await;
     let mut writer = Writer::new(&server, 1 << 20).await;
     for _ in 0..2 {
         writer.until_rejected().await;
@@ -236,14 +201,10 @@ async fn a_store_that_has_filled_itself_is_emptied_by_deletions() {
 
 #[tokio::test]
 async fn a_small_disk_is_emptied_by_deletions() {
-    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+    let Some((_disk, home)) = SmallDisk::mount(400).unwrap() else {
         return;
     };
-    let mut server = TikvServer::builder()
-        .one_region()
-        .start_in(home)
-        .await
-        .unwrap();
+    let mut server = start_in(home, "").await;
     let mut writer = Writer::new(&server, 500_000).await;
     for _ in 0..2 {
         writer.until_rejected().await;
@@ -252,14 +213,11 @@ async fn a_small_disk_is_emptied_by_deletions() {
         writer.until_accepted().await;
     }
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 #[tokio::test]
 async fn store_at_its_capacity_gets_a_quarter_of_its_blobs_back() {
-    let builder = TikvServer::builder().config("raftstore.capacity = '96MiB'");
-    let mut server = builder.one_region().start().await.unwrap();
+    let mut server = start_one_region("raftstore.capacity = '96MiB'").await;
     let mut writer = Writer::new(&server, 256_000).await;
     writer.until_rejected().await;
     let written_bytes = writer.live_bytes();
@@ -275,11 +233,10 @@ async fn store_at_its_capacity_gets_a_quarter_of_its_blobs_back() {
 
 #[tokio::test]
 async fn small_disk_gets_the_space_of_scattered_blobs_back() {
-    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+    let Some((_disk, home)) = SmallDisk::mount(400).unwrap() else {
         return;
     };
-    let builder = TikvServer::builder().one_region();
-    let mut server = builder.start_in(home).await.unwrap();
+    let mut server = start_in(home, "").await;
     let mut writer = Writer::new(&server, 256_000).await;
     writer.until_rejected().await;
     let written_bytes = writer.live_bytes();
@@ -292,23 +249,20 @@ async fn small_disk_gets_the_space_of_scattered_blobs_back() {
     writer.check_acknowledged().await;
 
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 #[tokio::test]
 async fn disk_that_is_70_percent_blobs_is_encrypted_by_a_rewrite() {
     const DISK_MIB: u64 = 800;
 
-    let Some((disk, home)) = SmallDisk::mount(DISK_MIB).unwrap() else {
+    let Some((_disk, home)) = SmallDisk::mount(DISK_MIB).unwrap() else {
         return;
     };
 
     // The default reserve of so small a disk is almost a third of it. The writer knows one region.
     let config = "storage.reserve-space = '80MiB'\n\
         coprocessor = { region-split-size = '1GiB', region-max-size = '2GiB' }";
-    let builder = TikvServer::builder().one_region().config(config);
-    let mut server = builder.start_in(home).await.unwrap();
+    let mut server = start_in(home, config).await;
     let mut writer = Writer::new(&server, 500_000).await;
     while writer.live_bytes() < (DISK_MIB << 20) * 7 / 10 {
         writer.until_accepted().await;
@@ -321,27 +275,23 @@ async fn disk_that_is_70_percent_blobs_is_encrypted_by_a_rewrite() {
     encryption::restart_with(&mut server, &config)
         .await
         .unwrap();
-    let plain_files = blob_files(&server);
+    let plain_files = data_files(&server, "db", "blob");
 
-    let output = ctl(&server.pd_endpoints(), "encryption rewrite");
+    ctl_succeeds(&server.pd_endpoints(), "encryption rewrite");
 
-    assert!(output.status.success(), "{}", text(&output));
     assert!(!plain_files.is_empty() && !plain_files.iter().any(|file| file.exists()));
     writer.wire = Wire::connect(&server).await;
     writer.check_acknowledged().await;
 
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 #[tokio::test]
 async fn compaction_without_room_for_one_blob_file_says_so() {
-    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+    let Some((_disk, home)) = SmallDisk::mount(400).unwrap() else {
         return;
     };
-    let builder = TikvServer::builder().one_region();
-    let mut server = builder.start_in(home).await.unwrap();
+    let mut server = start_in(home, "").await;
     let mut writer = Writer::new(&server, 500_000).await;
     while writer.live_bytes() < 60 << 20 {
         writer.until_accepted().await;
@@ -369,8 +319,6 @@ async fn compaction_without_room_for_one_blob_file_says_so() {
     writer.check_acknowledged().await;
 
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 #[tokio::test]
@@ -378,11 +326,7 @@ async fn a_disk_without_free_inodes() {
     let Some((disk, home)) = SmallDisk::mount_for_files(512, 600).unwrap() else {
         return;
     };
-    let mut server = TikvServer::builder()
-        .one_region()
-        .start_in(home)
-        .await
-        .unwrap();
+    let mut server = start_in(home, "").await;
     let mut writer = Writer::new(&server, 8 << 10).await;
     assert_eq!(writer.write().await, None);
     disk.fill_with_files().unwrap();
@@ -392,8 +336,6 @@ async fn a_disk_without_free_inodes() {
     writer.until_accepted().await;
     writer.check_acknowledged().await;
     server.stop().await.unwrap();
-    drop(server);
-    drop(disk);
 }
 
 /// A disk without a reserve is not monitored. An error that RocksDB cannot recover from ends the
@@ -406,8 +348,7 @@ async fn failed_wal_creation_ends_the_process_once_space_is_free() {
     // RocksDB needs a new file before the Raft log does.
     let config = "[storage]\nreserve-space = \"0\"\n[rocksdb]\nmax-total-wal-size = \"4MiB\"\n\
         [raft-engine]\ntarget-file-size = \"32MiB\"";
-    let server = TikvServer::builder().one_region().config(config);
-    let mut server = server.start_in(home).await.unwrap();
+    let mut server = start_in(home, config).await;
     let mut writer = Writer::new(&server, 256 << 10).await;
     disk.fill_with_files().unwrap();
     let deadline = Instant::now() + time_limit(TIMEOUT);
@@ -428,6 +369,4 @@ async fn failed_wal_creation_ends_the_process_once_space_is_free() {
     assert_eq!(writer.write().await, None);
     // Errors in the log are expected here.
     server.kill().unwrap();
-    drop(server);
-    drop(disk);
 }

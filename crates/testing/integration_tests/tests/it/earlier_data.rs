@@ -13,6 +13,7 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flate2::read::GzDecoder;
@@ -23,7 +24,7 @@ use kvproto::pdpb::GetMembersRequest;
 use protobuf::Message as _;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{PdServer, TikvServer, get};
+use test_cluster::{PdServer, TikvServer, pd_api, poll_until};
 use test_tools::tier;
 
 use crate::clients;
@@ -196,9 +197,7 @@ async fn compare<R: Recorded>(router: &mut Router, recorded: &RecordedRead) -> O
 }
 
 async fn stores(server: &TikvServer) -> BTreeSet<u64> {
-    let pd = server.pd_endpoints().remove(0).parse().unwrap();
-    let response = get(pd, "/pd/api/v1/stores").await.unwrap();
-    let response: Value = serde_json::from_str(&response.body).unwrap();
+    let response = pd_api::get(server.pd_address(), "stores").await.unwrap();
     let stores = response["stores"].as_array().unwrap();
     stores
         .iter()
@@ -280,17 +279,15 @@ async fn join(server: &TikvServer, count: usize) -> PdServer {
     let other = other.unwrap();
     let client = pd_client_at(&other.address().to_string());
     // A member resets its connections until it has joined, and may then still lag behind.
-    let limit = tier::time_limit(std::time::Duration::from_secs(60));
-    let begun = tokio::time::Instant::now();
-    let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
-    loop {
+    let members = async || {
         let call = client.get_members_async(&GetMembersRequest::default());
-        match call.unwrap().await {
-            Ok(members) if members.get_members().len() == count => return other,
-            response => assert!(begun.elapsed() < limit, "{response:?}"),
-        }
-        ticks.tick().await;
-    }
+        call.unwrap().await.map(|response| response.members.len())
+    };
+    let has_joined = |found: &grpcio::Result<usize>| found.as_ref().ok() == Some(&count);
+
+    let joined = poll_until(Duration::from_mins(1), members, has_joined);
+    joined.await.unwrap();
+    other
 }
 
 fn testdata() -> PathBuf {

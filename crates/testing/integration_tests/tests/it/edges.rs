@@ -2,10 +2,11 @@
 //! larger than any buffer, and a clock jump.
 
 use serde_json::json;
-use test_cluster::{TikvServer, request};
+use test_cluster::TikvServer;
 use tikv_client::{Timestamp, TimestampExt, TransactionClient};
 
-use crate::clients::{self, begin, optimistic, read, texts, timestamp, write};
+use crate::clients::{self, begin, optimistic, owned, read, texts, timestamp, write};
+use crate::pd_ctl::Admin;
 
 /// Longer than any key that a server takes.
 const IMPOSSIBLE_BYTES: usize = 9_000;
@@ -14,15 +15,11 @@ fn impossible() -> String {
     "k".repeat(IMPOSSIBLE_BYTES)
 }
 
-fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-    clients::owned(pairs)
-}
-
 #[tokio::test]
 async fn keys_that_cannot_exist_are_not_found() {
     let mut server = TikvServer::start().await.unwrap();
     let requested_keys = || ["a".to_owned(), impossible(), String::new(), "b".to_owned()];
-    let expected = pairs(&[("a", "1"), ("b", "2")]);
+    let expected = owned(&[("a", "1"), ("b", "2")]);
 
     let raw = clients::raw(&server).await;
     raw.batch_put(expected.clone()).await.unwrap();
@@ -47,13 +44,12 @@ async fn keys_that_cannot_exist_are_not_found() {
 
 #[tokio::test]
 async fn the_empty_key_is_a_key() {
-    let mut server = TikvServer::start().await.unwrap();
-    let raw = clients::raw(&server).await;
+    let (mut server, raw) = clients::start_raw().await;
     assert_eq!(raw.get(Vec::new()).await.unwrap(), None);
     raw.put(Vec::new(), b"1".to_vec()).await.unwrap();
     assert_eq!(raw.get(Vec::new()).await.unwrap(), Some(b"1".to_vec()));
     let found = raw.batch_get([String::new(), "a".to_owned()]).await;
-    assert_eq!(texts(found.unwrap()), pairs(&[("", "1")]));
+    assert_eq!(texts(found.unwrap()), owned(&[("", "1")]));
     let swap = raw.with_atomic_for_cas();
     let swapped = swap.compare_and_swap(Vec::new(), Some(b"1".to_vec()), b"2".to_vec());
     assert_eq!(swapped.await.unwrap(), (Some(b"1".to_vec()), true));
@@ -65,15 +61,14 @@ async fn the_empty_key_is_a_key() {
     assert_eq!(read(&client, "").await.as_deref(), Some("3"));
     let mut reader = begin(&client).await;
     let found = texts(reader.scan(.., 10).await.unwrap().collect());
-    assert_eq!(found, pairs(&[("", "3"), ("a", "4")]));
+    assert_eq!(found, owned(&[("", "3"), ("a", "4")]));
     reader.rollback().await.unwrap();
     server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn ranges_that_end_before_they_begin_are_empty() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("a", "1"), ("b", "2"), ("c", "3")]).await;
     let mut reader = begin(&client).await;
     let range = || "c".to_owned().."a".to_owned();
@@ -85,8 +80,7 @@ async fn ranges_that_end_before_they_begin_are_empty() {
 
 #[tokio::test]
 async fn before_all_time_there_is_nothing() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("a", "1")]).await;
     let zero = Timestamp::from_version(0);
     let mut snapshot = client.snapshot(zero.clone(), optimistic());
@@ -132,11 +126,7 @@ async fn large_responses_are_complete_or_an_error() {
         .await
         .unwrap();
     for pairs in all.chunks(10) {
-        let mut writer = begin(&client).await;
-        for (key, value) in pairs {
-            writer.put(key.clone(), value.clone()).await.unwrap();
-        }
-        writer.commit().await.unwrap();
+        clients::write_all(&client, pairs.to_vec()).await;
     }
     let mut reader = begin(&client).await;
     if let Ok(found) = reader.batch_get(keys()).await {
@@ -149,17 +139,15 @@ async fn large_responses_are_complete_or_an_error() {
 /// The store gets its `max_ts` limit from PD, and refreshes it before it rejects a read.
 #[tokio::test]
 async fn reads_go_on_when_time_jumps_ahead() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("k", "1")]).await;
     let later = timestamp(&client).await + (120_000 << 18);
-    let body = json!({ "tso": later.to_string() }).to_string();
-    let pd = server.pd_endpoints().remove(0).parse().unwrap();
-    let path = "/pd/api/v1/admin/reset-ts";
-    let response = request(pd, "POST", path, &[], body.as_bytes())
-        .await
-        .unwrap();
-    assert_eq!(response.status, 200, "{}", response.body);
+    let reset = format!(
+        "POST v1/admin/reset-ts {}",
+        json!({ "tso": later.to_string() })
+    );
+    let admin = Admin::http_only(server.pd_address());
+    admin.http(&reset).await.unwrap();
     assert!(timestamp(&client).await > later);
     assert_eq!(read(&client, "k").await.as_deref(), Some("1"));
     write(&client, &[("k", "2")]).await;

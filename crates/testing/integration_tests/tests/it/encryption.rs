@@ -13,7 +13,8 @@ use test_cluster::{PdServer, ServerBuilder, TikvServer, binaries};
 use crate::clients;
 use crate::failover::restart_each_under_load;
 use crate::failures::eventually;
-use crate::replicas::{self, FIRST_REGIONS, voters};
+use crate::pages::block_with;
+use crate::replicas::{until_others_lead, until_replicated};
 use crate::upgrade::Installation;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
@@ -21,17 +22,6 @@ const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
 /// It has no repetition, so compression leaves it as it is.
 const SECRET: &str = "Zq8-wHat/a+clIent=wr0te";
 const LABEL: &str = "zq8-label-of-the-store";
-
-/// Returns the only block of the page that has this language and contains `words`.
-fn block(language: &str, words: &str) -> &'static str {
-    let fence = format!("```{language}\n");
-    let blocks = PAGE.split(&fence).skip(1);
-
-    let found = blocks.map(|rest| rest.split("```").next().unwrap());
-    let found = Vec::from_iter(found.filter(|block| block.contains(words)));
-    assert_eq!(found.len(), 1, "blocks with {words:?}");
-    found[0]
-}
 
 /// The directory in which the operator works, and keeps the master keys.
 pub(crate) struct Site(TempDir);
@@ -68,13 +58,14 @@ impl Site {
             self.run(pd, &Vec::from_iter(arguments))
         };
 
-        let mut outputs = Vec::from_iter(block("sh", words).lines().map(run_line));
+        let mut outputs = Vec::from_iter(block_with(PAGE, "sh", words).lines().map(run_line));
         outputs.pop().unwrap()
     }
 
     /// Returns the settings whose master key is `name`, with absolute paths.
     pub(crate) fn config(&self, name: &str) -> String {
-        let settings = block(
+        let settings = block_with(
+            PAGE,
             "toml",
             &format!("\nmaster-key = {{ type = \"file\", path = \"{name}\""),
         );
@@ -340,17 +331,11 @@ async fn snapshot_moves_between_plain_and_encrypted_stores(of_sender: Files, of_
     for _ in 0..2 {
         receivers.push(builder(of_receivers).join(&sender).start().await.unwrap());
     }
-    replicas::until(&pd, ("three voters", FIRST_REGIONS), |region, _| {
-        voters(region) == 3
-    })
-    .await;
+    until_replicated(&pd).await;
 
     let sender_address = sender.client_address().to_string();
     site.run(&pd, &["drain", "--no-wait", &sender_address]);
-    replicas::until(&pd, ("the receivers lead", FIRST_REGIONS), |_, leader| {
-        !leader.is_empty() && leader != sender_address
-    })
-    .await;
+    until_others_lead(&sender, &pd).await;
     assert_has(&sender, &["sent"]).await;
 
     let shows_secret = |server: &TikvServer| !files_with_secret(&server.data_dir()).is_empty();

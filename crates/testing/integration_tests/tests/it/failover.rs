@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::Value;
-use test_cluster::{Cluster, PdServer, TikvServer, get};
-use tikv_client::{CheckLevel, RawClient, TransactionClient, TransactionOptions};
+use test_cluster::{Cluster, PdServer, get};
+use tikv_client::{RawClient, TransactionClient};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::clients;
 use crate::failures::{ctl, eventually};
-use crate::replicas::{FIRST_REGIONS, until};
+use crate::replicas::until_others_lead;
+use crate::servers::start_store;
 
 /// Less than the 13 s after which gRPC drops an unresponsive connection.
 const SOON: Duration = Duration::from_secs(8);
@@ -23,14 +24,11 @@ const RECONNECT: Duration = Duration::from_secs(1);
 async fn stores_fail_over_from_a_pd_leader_that_hangs() {
     let mut cluster = Cluster::start().await.unwrap();
     let hanging = cluster.pd_leader().await.unwrap();
-    let address = cluster.servers[hanging].client_address().to_string();
     cluster.servers[hanging].pause().unwrap();
     // Its first call is forwarded to the member that hangs.
     let other = &cluster.servers[(hanging + 1) % 3];
     let endpoint = &other.pd_endpoints()[0];
-    let reported = until(endpoint, ("other leaders", FIRST_REGIONS), |_, leader| {
-        !leader.is_empty() && leader != address
-    });
+    let reported = until_others_lead(&cluster.servers[hanging], endpoint);
     timeout(SOON, reported)
         .await
         .expect("the new PD leader knows no region leaders");
@@ -45,8 +43,7 @@ async fn a_new_pd_leader_gets_store_heartbeats_at_once() {
     let mut pd = PdServer::start().await.unwrap();
     let pd_addrs = [pd.address().to_string()];
     let seldom = "[raftstore]\npd-store-heartbeat-tick-interval = \"10m\"";
-    let server = TikvServer::builder().config(seldom);
-    let _server = server.pd_endpoints(&pd_addrs[0]).start().await.unwrap();
+    let _server = start_store(&pd, seldom).await;
     // PD keeps store statistics only in memory.
     let has_reported = || {
         let output = ctl(&pd_addrs, "--json store").stdout;
@@ -96,11 +93,8 @@ pub(crate) async fn restart_each_under_load(cluster: &mut Cluster) {
     let raw = RawClient::new_with_config(cluster.pd_endpoints(), clients::config());
     let client = TransactionClient::new_with_config(cluster.pd_endpoints(), clients::config());
     let (raw, client) = (raw.await.unwrap(), client.await.unwrap());
-    let options = TransactionOptions::new_pessimistic().drop_check(CheckLevel::None);
-    let mut long = client.begin_with_options(options).await.unwrap();
-    long.put("long".to_owned(), "kept".to_owned())
-        .await
-        .unwrap();
+    let mut long = clients::begin_pessimistic(&client).await;
+    clients::put(&mut long, "long", "kept").await;
 
     let (is_over, worked) = (Cell::new(false), Notify::new());
     let work = async {

@@ -1,14 +1,16 @@
 //! Runs the commands of `docs/operate/failures.md` against the failures that they are for.
 
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, ServerBuilder, SmallDisk, TikvServer, Wait, binaries, pd_api};
+use test_cluster::{Cluster, ServerBuilder, SmallDisk, TikvServer, Wait, pd_api, poll_until};
 use tikv_client::RawClient;
 
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::ctl::Ctl;
+use crate::pages::blocks;
+use crate::replicas::until_replicated;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/failures.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,15 +30,8 @@ async fn healthy_cluster() -> Cluster {
 
 /// Waits until `status` exits with `code`.
 async fn wait_for_status(cluster: &Cluster, code: i32) {
-    let mut wait = Wait::up_to(TIMEOUT);
-
-    loop {
-        let output = ctl_on(cluster, "status");
-        if output.status.code() == Some(code) {
-            return;
-        }
-        wait.pause(format!("not {code}: {}", text(&output))).await;
-    }
+    let status = async || ctl_on(cluster, "status");
+    poll_until(TIMEOUT, status, |output| output.status.code() == Some(code)).await;
 }
 
 /// Returns the names of the reachable and of the unreachable PD members.
@@ -59,21 +54,25 @@ fn ctl_on(cluster: &Cluster, words: &str) -> Output {
 }
 
 pub(crate) fn ctl(pd_addrs: &[String], words: &str) -> Output {
-    let mut command = Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", &pd_addrs.join(",")]);
-    command.args(words.split(' ')).output().unwrap()
+    let pd = pd_addrs.join(",");
+    Ctl { pd }.run(&Vec::from_iter(words.split(' ')))
+}
+
+/// Like [`ctl`], for a command that must succeed. Returns all its output.
+#[track_caller]
+pub(crate) fn ctl_succeeds(pd_addrs: &[String], words: &str) -> String {
+    let output = ctl(pd_addrs, words);
+
+    assert!(output.status.success(), "{words}: {}", text(&output));
+    text(&output)
 }
 
 /// Returns the lines of a chapter's code blocks in one language. There must be some.
 fn quoted(chapter: &str, language: &str) -> Vec<&'static str> {
     let (_, rest) = PAGE.split_once(&format!("## {chapter}\n")).unwrap();
-    let (text, fence) = (
-        rest.split("\n## ").next().unwrap(),
-        format!("```{language}\n"),
-    );
-    let blocks = text.split(&fence).skip(1);
-    let lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines());
-    let lines: Vec<_> = lines.collect();
+    let text = rest.split("\n## ").next().unwrap();
+
+    let lines = Vec::from_iter(blocks(text, language).into_iter().flat_map(str::lines));
     assert!(!lines.is_empty(), "no {language} in: {chapter}");
     lines
 }
@@ -107,12 +106,10 @@ fn every_chapter_has_a_command() {
 #[tokio::test]
 async fn documented_restart_commands_work() {
     let cluster = healthy_cluster().await;
+    let address = cluster.servers[1].client_address().to_string();
     for command in commands("A server has to be restarted") {
-        let output = ctl_on(
-            &cluster,
-            &command.replace("ADDRESS", &cluster.servers[1].client_address().to_string()),
-        );
-        assert!(output.status.success(), "{command}: {}", text(&output));
+        let command = command.replace("ADDRESS", &address);
+        ctl_succeeds(&cluster.pd_endpoints(), &command);
     }
 }
 
@@ -165,8 +162,7 @@ async fn documented_commands_name_a_full_disk() {
     let third = TikvServer::builder().config(config).join(&first);
     let third = third.start_in(home).await.unwrap();
     let pd_addrs = first.pd_endpoints();
-    let replicated = ("three replicas", FIRST_REGIONS);
-    until(&pd_addrs[0], replicated, |region, _| voters(region) == 3).await;
+    until_replicated(&pd_addrs[0]).await;
 
     let is_named = || {
         let reported = text(&ctl(&pd_addrs, commands("A disk is full")[0]));
@@ -243,8 +239,7 @@ async fn documented_commands_replace_a_lost_server() {
     let gone = cluster.servers[2].client_address().to_string();
     for command in commands("A server is permanently lost") {
         let command = command.replace("ADDRESS", &gone);
-        let output = ctl_on(&cluster, &command);
-        assert!(output.status.success(), "{command}: {}", text(&output));
+        ctl_succeeds(&cluster.pd_endpoints(), &command);
         if cluster.servers.len() == 3 {
             cluster.add(server()).await.unwrap();
             eventually("a new PD member", || members(&cluster).0.len() == 3).await;

@@ -12,6 +12,7 @@ use std::process::{Command, Output};
 use test_cluster::{TikvServer, binaries};
 
 use crate::bulk::store::files_below;
+use crate::pages::blocks;
 
 const README: &str = include_str!("../../../../../README.md");
 const PROGRAMS: &str = include_str!("../../../../../docs/programs/clients.md");
@@ -28,15 +29,8 @@ fn read(page: impl AsRef<Path>) -> String {
     fs::read_to_string(root().join(page)).unwrap()
 }
 
-/// Returns the first fenced block of one language.
-fn first_block<'a>(page: &'a str, language: &str) -> &'a str {
-    let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
-
-    rest.split_once("```").unwrap().0
-}
-
 fn assert_shown(page: &str, example: &str) {
-    let shown = first_block(page, "rust");
+    let shown = blocks(page, "rust")[0];
     let begin = example
         .find("use client")
         .expect("the program's first line");
@@ -51,7 +45,7 @@ fn pages_and_examples_agree() {
     assert_shown(RUST_CLIENT, PESSIMISTIC);
 
     let embedding = read("docs/programs/embedding.md");
-    assert!(EMBEDDED.ends_with(first_block(&embedding, "rust")));
+    assert!(EMBEDDED.ends_with(blocks(&embedding, "rust")[0]));
 }
 
 #[test]

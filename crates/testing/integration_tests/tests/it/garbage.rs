@@ -3,17 +3,20 @@
 
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{APIVersion, GetRequest, MvccGetByKeyRequest, PrewriteRequest};
+use kvproto::kvrpcpb::{APIVersion, MvccGetByKeyRequest};
 use kvproto::pdpb::{
     AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader,
     UpdateServiceGCSafePointRequest,
 };
-use test_cluster::{TikvServer, Wait, allocated_bytes, get, request};
+use test_cluster::{TikvServer, Wait, allocated_bytes, pd_api, poll_until, request};
+use test_tools::requests;
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
 
-use crate::clients::{self, begin, read, timestamp, write};
-use crate::wire::{Wire, pd_client, put};
+use crate::catch_up::metric;
+use crate::clients::{self, read, timestamp, write};
+use crate::servers::{data_files, start_one_region};
+use crate::wire::{Wire, pd_client};
 
 /// The shortest allowed GC interval and life time.
 const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"10s\"\ngc-run-interval = \"10s\"\n\
@@ -49,22 +52,12 @@ fn value_of(version: usize) -> String {
 }
 
 async fn until_gone(wire: &Wire, key: &str, left: (usize, usize)) {
-    let mut wait = Wait::up_to(TIMEOUT);
-    loop {
-        let found = stored(wire, key).await;
-        if found == left {
-            return;
-        }
-        wait.pause(format!("{key}: {found:?} left")).await;
-    }
+    poll_until(TIMEOUT, || stored(wire, key), |found| *found == left).await;
 }
 
 /// Returns the error of a read of `key` at `version`, or an empty string if it succeeds.
 async fn read_error(wire: &Wire, key: &str, version: u64) -> String {
-    let mut request = GetRequest::default();
-    request.set_key(key.into());
-    request.set_version(version);
-    let response = wire.call(request).await;
+    let response = wire.call(requests::get(key, version)).await;
     response.get_error().get_abort().to_owned()
 }
 
@@ -86,12 +79,7 @@ async fn hold_safe_point(server: &TikvServer, wire: &Wire, ts: u64, ttl: Duratio
 
 #[tokio::test]
 async fn gc_removes_old_versions_without_any_client() {
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(CONFIG)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_one_region(CONFIG).await;
     let client = clients::transactional(&server).await;
     let wire = Wire::connect(&server).await;
 
@@ -103,19 +91,14 @@ async fn gc_removes_old_versions_without_any_client() {
     let mut first = 0;
     for version in 0..VERSIONS {
         let value = value_of(version);
-        let pairs: Vec<_> = names
-            .iter()
-            .map(|name| (name.as_str(), value.as_str()))
-            .collect();
-        let committed = write(&client, &pairs).await;
+        let pairs = names.iter().map(|name| (name.clone(), value.clone()));
+        let committed = clients::write_all(&client, pairs).await;
         if version == 0 {
             first = committed;
         }
     }
     write(&client, &[("deleted", "soon")]).await;
-    let mut deleting = begin(&client).await;
-    deleting.delete("deleted".to_owned()).await.unwrap();
-    deleting.commit().await.unwrap();
+    clients::delete(&client, "deleted").await;
     assert_eq!(read_error(&wire, "key-000", first).await, "");
     assert_eq!(stored(&wire, "key-000").await, (VERSIONS, VERSIONS));
 
@@ -131,30 +114,17 @@ async fn gc_removes_old_versions_without_any_client() {
     let rejected = read_error(&wire, "key-000", first).await;
     assert!(rejected.contains(below_the_safe_point), "{rejected}");
     // A transaction that started below the safe point cannot write either.
-    let mut late = PrewriteRequest::default();
-    late.mut_mutations().push(put(b"deleted", b"late"));
-    late.set_primary_lock(b"deleted".to_vec());
-    late.set_start_version(first);
-    late.set_lock_ttl(3000);
+    let late = requests::prewrite([requests::put("deleted", "late")], first);
     let rejected = wire.call(late).await;
     let rejected = rejected.get_errors()[0].get_abort();
     assert!(rejected.contains(below_the_safe_point), "{rejected}");
 
     // The metric is the full timestamp, as in TiKV.
-    let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
-    let metric = "tikv_gcworker_autogc_safe_point ";
-    let output = metrics.lines().find_map(|line| line.strip_prefix(metric));
-    assert!(output.unwrap().parse::<u64>().unwrap() > first);
+    assert!(metric(&server, ["tikv_gcworker_autogc_safe_point ", ""]).await > first);
 
     // The space is reclaimed: only the newest versions and the WAL remain.
-    let mut wait = Wait::up_to(TIMEOUT);
-    loop {
-        let files = sst_bytes(&server);
-        if files < (2 * KEYS * VALUE) as u64 {
-            break;
-        }
-        wait.pause(format!("{files} bytes of files")).await;
-    }
+    let is_small = |bytes: &u64| *bytes < (2 * KEYS * VALUE) as u64;
+    poll_until(TIMEOUT, async || sst_bytes(&server), is_small).await;
 
     // A restarted server enforces the safe point from its first request.
     server.stop().await.unwrap();
@@ -170,13 +140,9 @@ async fn gc_removes_old_versions_without_any_client() {
 
 /// Returns the total size of the engine's SSTs.
 fn sst_bytes(server: &TikvServer) -> u64 {
-    let dir = server.data_dir().join("db");
-    let files = std::fs::read_dir(&dir).unwrap().filter_map(Result::ok);
-    let tables = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "sst"));
     // A file may be deleted meanwhile.
-    tables
-        .map(|file| allocated_bytes(&file.path()).unwrap_or(0))
-        .sum()
+    let ssts = data_files(server, "db", "sst").into_iter();
+    ssts.map(|path| allocated_bytes(&path).unwrap_or(0)).sum()
 }
 
 /// Returns the result of a read of `k` at `version`.
@@ -213,13 +179,8 @@ async fn collect_keyspace(server: &TikvServer, wire: &Wire, id: u32, ts: u64) {
 #[tokio::test]
 async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
     let config = format!("{CONFIG}\n[storage]\napi-version = 2\nenable-ttl = true");
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(&config)
-        .start()
-        .await
-        .unwrap();
-    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let mut server = start_one_region(&config).await;
+    let pd = server.pd_address();
     let body = br#"{"name":"own","config":{"gc_management_type":"keyspace_level"}}"#;
     let made = request(pd, "POST", "/pd/api/v2/keyspaces", &[], body);
     let made: serde_json::Value = serde_json::from_str(&made.await.unwrap().body).unwrap();
@@ -244,10 +205,7 @@ async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
         wire.response(&request).await.get_info().get_writes().len()
     };
     let until = async |keyspace: u32, left: usize| {
-        let mut wait = Wait::up_to(TIMEOUT);
-        while stored(keyspace).await != left {
-            wait.pause(format!("keyspace {keyspace}")).await;
-        }
+        poll_until(TIMEOUT, || stored(keyspace), |found| *found == left).await;
     };
     until(0, 1).await;
     assert_eq!(stored(id).await, 3);
@@ -275,13 +233,8 @@ async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
 
 #[tokio::test]
 async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(CONFIG)
-        .start()
-        .await
-        .unwrap();
-    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let mut server = start_one_region(CONFIG).await;
+    let pd = server.pd_address();
     let raw = clients::raw(&server).await.with_cf(ColumnFamily::Lock);
     raw.put("no lock".to_owned(), "v".to_owned()).await.unwrap();
     let mut wait = Wait::up_to(TIMEOUT);
@@ -294,8 +247,7 @@ async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
         wait.pause(server.log_tail()).await;
     }
     let safe_point = async || {
-        let reply = get(pd, "/pd/api/v1/gc/safepoint").await.unwrap();
-        let reply: serde_json::Value = serde_json::from_str(&reply.body).unwrap();
+        let reply = pd_api::get(pd, "gc/safepoint").await.unwrap();
         reply["gc_safe_point"].as_u64().unwrap()
     };
     assert_eq!(safe_point().await, 0);

@@ -4,7 +4,7 @@
 use integration_tests::go;
 use test_cluster::{Cluster, TikvServer};
 
-use crate::replicas::{FIRST_REGIONS, until};
+use crate::replicas::until_others_lead;
 
 #[tokio::test]
 async fn the_go_client_is_served() {
@@ -69,9 +69,7 @@ async fn the_go_client_works_through_failures() {
             "start" => server.restart().await.unwrap(),
             "pause" => {
                 server.pause().unwrap();
-                let address = server.client_address().to_string();
-                let is_other = |_: &_, leader: &str| !leader.is_empty() && leader != address;
-                until(&other, ("other leaders", FIRST_REGIONS), is_other).await;
+                until_others_lead(server, &other).await;
             }
             "resume" => server.resume().unwrap(),
             other => panic!("unknown action {other}"),

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use test_cluster::{PdServer, TikvServer};
+use test_cluster::PdServer;
 use tokio::time::timeout;
 
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::{until_others_lead, until_replicated};
+use crate::servers::start_stores;
 
 /// Shorter than any election with the default settings.
 const SOON: Duration = Duration::from_secs(8);
@@ -16,23 +17,15 @@ const SOON: Duration = Duration::from_secs(8);
 async fn a_server_that_is_stopped_leaves_no_region_without_a_leader() {
     let mut pd = PdServer::start().await.unwrap();
     let endpoint = pd.address().to_string();
-    let mut servers = Vec::new();
-    for _ in 0..3 {
-        let server = TikvServer::builder().pd_endpoints(endpoint.clone());
-        servers.push(server.start().await.unwrap());
-    }
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
+    let mut servers = start_stores(&pd, 3, "").await;
+    until_replicated(&endpoint).await;
     let client = clients::raw(&servers[0]).await;
     client.put("k".to_owned(), "v".to_owned()).await.unwrap();
 
     for gone in 0..2 {
         let mut server = servers.remove(0);
-        let address = server.client_address().to_string();
         server.stop().await.unwrap();
-        let others_lead = until(&endpoint, ("other leaders", FIRST_REGIONS), |_, leader| {
-            leader != address
-        });
+        let others_lead = until_others_lead(&server, &endpoint);
         timeout(SOON, others_lead).await.expect("no new leaders");
         let client = clients::raw(&servers[0]).await;
         let value = timeout(SOON, client.get("k".to_owned())).await;

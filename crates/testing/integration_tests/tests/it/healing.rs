@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::fs;
 
-use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
 use kvproto::metapb::{Peer, Region};
 use kvproto::tikvpb::TikvClient;
 use test_case::test_case;
@@ -12,15 +11,15 @@ use test_cluster::TikvServer;
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;
 use crate::failures::{commands, ctl, eventually, text};
-use crate::replicas::{FIRST_REGIONS, until, voters};
-use crate::wire::channel;
+use crate::replicas::{FIRST_REGIONS, until, until_replicated};
+use crate::servers::until_logged;
+use crate::wire::{channel, destroy_range};
 
 /// Waits until every region has three voters, which report the same hash.
 pub(crate) async fn until_consistent(endpoint: &str) {
     let pd = [endpoint.to_owned()];
     for _ in 0..2 {
-        let three = ("three replicas", FIRST_REGIONS);
-        until(endpoint, three, |region, _| voters(region) == 3).await;
+        until_replicated(endpoint).await;
         let agrees = || ctl(&pd, "consistency-check").status.success();
         eventually("equal replicas", agrees).await;
     }
@@ -65,10 +64,7 @@ async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories:
         fs::rename(copy.path().join("data").join(directory), current).unwrap();
     }
     servers[2].restart().await.unwrap();
-    eventually("a report", || {
-        servers[2].log().contains("region is corrupt")
-    })
-    .await;
+    until_logged(&servers[2], "region is corrupt").await;
     // The key is in the first region.
     until(&endpoint, ("a new peer", FIRST_REGIONS), |region, _| {
         !region.get_start_key().is_empty() || newest_peer(region) > Some(last_peer_id.get())
@@ -80,9 +76,7 @@ async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories:
 
 /// Deletes the keys with the prefix `k`, such as that of `write`, on one store only.
 pub(crate) async fn diverge(server: &TikvServer) {
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(b"k".to_vec());
-    request.set_end_key(b"l".to_vec());
+    let request = destroy_range(b"k", b"l");
     let client = TikvClient::new(channel(&server.client_address().to_string()));
     let response = client.unsafe_destroy_range_async(&request).unwrap().await;
     assert_eq!(response.unwrap().get_error(), "");
@@ -106,10 +100,7 @@ async fn diverged_replica_is_found_and_replaced(is_periodic: bool) {
         };
         eventually("the command's report", finds).await;
     }
-    eventually("a report", || {
-        servers[2].log().contains("but a majority has")
-    })
-    .await;
+    until_logged(&servers[2], "but a majority has").await;
     until_consistent(&endpoint).await;
     assert!(
         !servers[..2]

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{TikvServer, request};
+use test_cluster::TikvServer;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::clients;
 use crate::failures::{ctl, text};
 use crate::pd_ctl::Admin;
+use crate::servers::get_json;
 
 const CONFIG: &str = "[raftstore]\npd-store-heartbeat-tick-interval = \"2s\"\n\
     pd-heartbeat-tick-interval = \"2s\"\n[split]\nqps-threshold = 20\ncpu-threshold = 0";
@@ -33,7 +34,7 @@ async fn hot_range_is_split_and_its_leaders_are_spread() {
     let join = || TikvServer::builder().config(CONFIG).join(&first).start();
     let _others = [join().await.unwrap(), join().await.unwrap()];
     let pd = first.pd_endpoints();
-    let admin = Admin::http_only(pd[0].parse().unwrap());
+    let admin = Admin::http_only(first.pd_address());
     let replicated = "v1/regions/replicated?startKey=&endKey=";
     admin
         .until("replicated", replicated, |it| it == "REPLICATED")
@@ -89,14 +90,7 @@ async fn hot_range_is_split_and_its_leaders_are_spread() {
     };
     tokio::join!(futures::future::join_all((0..4).map(read)), checks);
 
-    let overview = request(
-        pd[0].parse().unwrap(),
-        "GET",
-        "/dashboard/overview.json",
-        &[],
-        b"",
-    );
-    let overview: Value = overview.await.unwrap().body.parse().unwrap();
+    let overview = get_json(first.pd_address(), "/dashboard/overview.json").await;
     let columns = overview["heat-map"]["columns"].as_array().unwrap().iter();
     let mut cells = columns.flat_map(|it| it["reads"].as_array().unwrap());
     assert!(

@@ -6,13 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use grpcio::{CallOption, ChannelBuilder, EnvBuilder};
+use grpcio::CallOption;
 use kvproto::healthpb::{HealthCheckRequest, HealthCheckResponse_ServingStatus, HealthClient};
-use test_cluster::{PdServer, Process, TikvServer, Wait, binaries, free_address, get};
+use test_cluster::{PdServer, Process, TikvServer, binaries, free_address, get, retry};
 use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 
 use crate::clients::{self, read, timestamp, write};
+use crate::data_directory::start_error;
+use crate::failures;
+use crate::servers::{get_json, start_store};
+use crate::wire::channel;
 
 /// A server must stop within seconds: 5 s for requests in flight, plus a margin for a busy machine.
 const STOP: Duration = Duration::from_secs(10);
@@ -51,8 +55,7 @@ async fn a_restart_keeps_the_data() {
 
 #[tokio::test]
 async fn clients_survive_a_restart() {
-    let mut server = TikvServer::start().await.unwrap();
-    let raw = clients::raw(&server).await;
+    let (mut server, raw) = clients::start_raw().await;
     let client = clients::transactional(&server).await;
     raw.put("raw".to_owned(), "1".to_owned()).await.unwrap();
     write(&client, &[("txn", "1")]).await;
@@ -63,10 +66,7 @@ async fn clients_survive_a_restart() {
         Some(b"1".to_vec())
     );
     // The client opens its stream of timestamps again only when the old one is a second old.
-    let mut wait = Wait::up_to(Duration::from_secs(20));
-    while let Err(error) = client.current_timestamp().await {
-        wait.pause(format!("{error:?}")).await;
-    }
+    retry(Duration::from_secs(20), || client.current_timestamp()).await;
     assert_eq!(read(&client, "txn").await.as_deref(), Some("1"));
     server.stop().await.unwrap();
 }
@@ -74,12 +74,7 @@ async fn clients_survive_a_restart() {
 #[tokio::test]
 async fn pd_can_run_as_a_separate_process() {
     let mut pd = PdServer::start().await.unwrap();
-    let endpoints = pd.address().to_string();
-    let mut server = TikvServer::builder()
-        .pd_endpoints(endpoints)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_store(&pd, "").await;
     let client = clients::transactional(&server).await;
     let raw = clients::raw(&server).await;
     write(&client, &[("k", "1")]).await;
@@ -180,33 +175,19 @@ async fn a_server_that_waits_for_pd_can_be_stopped() {
 async fn a_data_directory_has_one_server() {
     let mut server = TikvServer::start().await.unwrap();
     // Only the data directory is shared.
-    let output = Command::new(binaries::tikv_server().unwrap())
-        .args(["--data-dir", &server.data_dir().display().to_string()])
-        .args(["--addr", &test_cluster::free_address().to_string()])
-        .args(["--status-addr", &test_cluster::free_address().to_string()])
-        .args(["--pd-addr", &test_cluster::free_address().to_string()])
-        .output()
-        .unwrap();
-    assert!(!output.status.success());
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
+    let said = start_error(&server.data_dir());
     let directory = server.data_dir().display().to_string();
     assert!(
         said.contains(&directory) && said.contains("in use"),
         "{said}"
     );
-    assert!(!said.contains("panicked"), "{said}");
     server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn status_and_health_are_served() {
-    let mut server = TikvServer::start().await.unwrap();
-    clients::raw(&server)
-        .await
-        .put("k".to_owned(), "v".to_owned())
-        .await
-        .unwrap();
+    let (mut server, raw) = clients::start_raw().await;
+    raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
     let status = server.status_address();
     for path in ["/status", "/ready"] {
         assert_eq!(get(status, path).await.unwrap().status, 200, "{path}");
@@ -218,13 +199,11 @@ async fn status_and_health_are_served() {
         metrics.body
     );
     assert!(metrics.body.contains("raw_put"), "{}", metrics.body);
-    let config = get(status, "/config").await.unwrap();
-    let config: serde_json::Value = serde_json::from_str(&config.body).unwrap();
+    let config = get_json(status, "/config").await;
     assert_eq!(config["storage"]["api-version"], 1, "{config}");
     assert_eq!(get(status, "/no-such-page").await.unwrap().status, 404);
 
-    let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
-    let channel = ChannelBuilder::new(environment).connect(&server.client_address().to_string());
+    let channel = channel(&server.client_address().to_string());
     let options = CallOption::default().timeout(time_limit(Duration::from_secs(10)));
     let response = HealthClient::new(channel)
         .check_async_opt(&HealthCheckRequest::default(), options)
@@ -250,11 +229,7 @@ fn a_wrong_configuration_is_named() {
             .arg("--config-check")
             .output()
             .unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        (
-            output.status.success(),
-            String::from_utf8_lossy(&said).into_owned(),
-        )
+        (output.status.success(), failures::text(&output))
     };
     let (accepted, said) = check("[storage]\napi-version = 7\n");
     assert!(

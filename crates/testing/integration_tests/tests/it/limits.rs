@@ -2,14 +2,15 @@
 //! builds too.
 
 use futures::TryStreamExt as _;
-use grpcio::{ChannelBuilder, EnvBuilder, RpcStatusCode};
+use grpcio::RpcStatusCode;
 use kvproto::kvrpcpb::{BatchGetRequest, RawBatchGetRequest, RawGetRequest};
 use kvproto::tikvpb::TikvClient;
 use protobuf::Message;
 use test_cluster::{TikvServer, allocated_bytes, anonymous_bytes};
 
 use crate::clients;
-use crate::wire::{Outcome, Wire};
+use crate::servers::start_one_region;
+use crate::wire::{Rpc, Wire, channel};
 
 /// Without the code, which is 65 MiB in a debug build. The benchmark `idle-server` checks the total
 /// of a release build.
@@ -54,17 +55,9 @@ async fn an_idle_server_is_small() {
 async fn start_waits_for_no_raft_tick_and_no_heartbeat_interval() {
     let config = "[raftstore]\nraft-base-tick-interval = '1m'\n\
         pd-heartbeat-tick-interval = '10m'\npd-store-heartbeat-tick-interval = '10m'";
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(config)
-        .start()
-        .await
-        .unwrap();
-    let read = Wire::connect(&server)
-        .await
-        .try_with::<RawGetRequest>(|_| {})
-        .await;
-    assert!(matches!(read, Outcome::Done(_)), "{read:?}");
+    let mut server = start_one_region(config).await;
+    let wire = Wire::connect(&server).await;
+    wire.serve(RawGetRequest::sample()).await;
     server.stop().await.unwrap();
 }
 
@@ -85,16 +78,10 @@ impl Measured {
     }
 
     pub(crate) async fn start_with(config: &str) -> Measured {
-        let server = TikvServer::builder()
-            .one_region()
-            .config(config)
-            .start()
-            .await
-            .unwrap();
+        let server = start_one_region(config).await;
         let wire = Wire::connect(&server).await;
         // The first request of all builds what the others use.
-        let warm = wire.try_with::<RawGetRequest>(|_| {}).await;
-        assert!(matches!(warm, Outcome::Done(_)), "{warm:?}");
+        wire.serve(RawGetRequest::sample()).await;
         let before = server.resident_bytes().unwrap();
         Measured {
             server,
@@ -111,8 +98,7 @@ impl Measured {
     }
 
     pub(crate) async fn end(mut self) {
-        let served = self.wire.try_with::<RawGetRequest>(|_| {}).await;
-        assert!(matches!(served, Outcome::Done(_)), "{served:?}");
+        self.wire.serve(RawGetRequest::sample()).await;
         self.server.stop().await.unwrap();
     }
 }
@@ -140,11 +126,8 @@ async fn a_million_keys_take_bounded_memory() {
         measured.check(path);
     }
     // A tenth of it is served.
-    let outcome = measured
-        .wire
-        .try_with::<RawBatchGetRequest>(|request| request.set_keys(keys(MILLION / 10).into()))
-        .await;
-    assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
+    raw.set_keys(keys(MILLION / 10).into());
+    measured.wire.serve(raw).await;
     measured.check("a hundred thousand keys");
     measured.end().await;
 }
@@ -174,10 +157,7 @@ async fn messages_of_many_parts_take_bounded_memory() {
 async fn ten_thousand_streams_take_bounded_memory() {
     const STREAMS: usize = 10_000;
     let measured = Measured::start().await;
-    let environment = std::sync::Arc::new(EnvBuilder::new().cq_count(1).build());
-    let channel =
-        ChannelBuilder::new(environment).connect(&measured.server.client_address().to_string());
-    let client = TikvClient::new(channel);
+    let client = TikvClient::new(channel(&measured.server.client_address().to_string()));
     // All are opened before the first is closed; the server lets some of them in at a time.
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
@@ -207,12 +187,11 @@ async fn memory_of_a_long_message_is_released() {
         .send_bytes("/tikvpb.Tikv/RawPut", vec![0; MESSAGE]);
     let served = async {
         let neighbour = Wire::connect(&measured.server).await;
-        neighbour.try_with::<RawGetRequest>(|_| {}).await
+        neighbour.serve(RawGetRequest::sample()).await;
     };
-    let (rejected, served) = tokio::join!(sent, served);
+    let (rejected, ()) = tokio::join!(sent, served);
     let code = rejected.unwrap_err().code();
     assert_eq!(code, RpcStatusCode::INTERNAL);
-    assert!(matches!(served, Outcome::Done(_)), "{served:?}");
     let allowed = measured.before + LEFT;
     measured.server.until_resident_below(allowed).await.unwrap();
     measured.end().await;

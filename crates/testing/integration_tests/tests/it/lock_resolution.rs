@@ -4,16 +4,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{
-    APIVersion, CommitRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
-    PrewriteResponse,
-};
+use kvproto::kvrpcpb::{APIVersion, Op};
 use serde_json::Value;
-use test_cluster::{PdServer, TikvServer, Wait, get};
-use tikv_client::{CheckLevel, TimestampExt, TransactionClient, TransactionOptions};
+use test_cluster::{PdServer, get, pd_api, poll_until};
+use test_tools::requests::{self, put};
+use tikv_client::{TimestampExt, TransactionClient};
 
-use crate::clients::{self, read, timestamp, write};
-use crate::wire::{Outcome, Wire, put};
+use crate::clients::{self, locked_keys, read, timestamp, write};
+use crate::servers::{start_one_region, start_store};
+use crate::wire::Wire;
 
 /// The shortest allowed GC interval and life time.
 const EMBEDDED: &str = "[pd.embedded]\ngc-life-time = \"10s\"\ngc-run-interval = \"10s\"";
@@ -31,8 +30,7 @@ struct Points {
 }
 
 async fn state(pd: SocketAddr) -> Value {
-    let reply = get(pd, "/pd/api/v1/gc/safepoint").await.unwrap();
-    serde_json::from_str(&reply.body).unwrap()
+    pd_api::get(pd, "gc/safepoint").await.unwrap()
 }
 
 async fn points(pd: SocketAddr) -> Points {
@@ -44,71 +42,41 @@ async fn points(pd: SocketAddr) -> Points {
     }
 }
 
-async fn until(pd: SocketAddr, what: &str, reached: impl Fn(Points) -> bool) -> Points {
-    let mut wait = Wait::up_to(TIMEOUT);
-    loop {
-        let points = points(pd).await;
-        if reached(points) {
-            return points;
-        }
-        wait.pause(format!("{what}: {points:?}")).await;
-    }
-}
-
-fn embedded_pd(server: &TikvServer) -> SocketAddr {
-    server.pd_endpoints()[0].parse().unwrap()
-}
-
-async fn locked(client: &TransactionClient) -> Vec<String> {
-    let now = client.current_timestamp().await.unwrap();
-    let locks = client.scan_locks(&now, .., 1_000).await.unwrap();
-    let text = |key: Vec<u8>| String::from_utf8(key).unwrap();
-    locks.into_iter().map(|lock| text(lock.key)).collect()
+async fn until(pd: SocketAddr, reached: impl Fn(&Points) -> bool) -> Points {
+    poll_until(TIMEOUT, || points(pd), reached).await
 }
 
 async fn commit(wire: &Wire, key: &str, start_ts: u64, commit_ts: u64) {
-    let mut request = CommitRequest::default();
-    request.mut_keys().push(key.into());
-    request.set_start_version(start_ts);
-    request.set_commit_version(commit_ts);
-    let response = wire.call(request).await;
-    assert!(!response.has_error(), "{response:?}");
+    wire.serve(requests::commit([key], start_ts, commit_ts))
+        .await;
 }
 
 /// Prewrites some keys of an asynchronous commit of `keys`, the first of which is the primary.
 async fn prewrite_async(wire: &Wire, keys: &[&str], written: &[&str], start_ts: u64) {
     for key in written {
-        let mut request = PrewriteRequest::default();
-        request.mut_mutations().push(put(key.as_bytes(), b"new"));
+        let mut request = requests::prewrite([put(key, "new")], start_ts);
         request.set_primary_lock(keys[0].into());
-        request.set_start_version(start_ts);
         request.set_lock_ttl(1);
         request.set_use_async_commit(true);
         if *key == keys[0] {
             let others = keys[1..].iter().map(|key| key.as_bytes().to_vec());
             request.set_secondaries(others.collect());
         }
-        let response: PrewriteResponse = wire.call(request).await;
+        let response = wire.call(request).await;
         assert!(response.get_errors().is_empty(), "{response:?}");
         assert!(response.get_min_commit_ts() > start_ts, "{response:?}");
     }
 }
 
 async fn lock(wire: &Wire, op: Op, primary: &str, keys: &[&str], start_ts: u64) {
-    let mut request = PessimisticLockRequest::default();
-    for key in keys {
-        let mut mutation = Mutation::default();
+    let mut request = requests::pessimistic_lock(keys, start_ts, start_ts);
+    for mutation in &mut request.mutations {
         mutation.set_op(op);
-        mutation.set_key((*key).into());
-        request.mut_mutations().push(mutation);
     }
     request.set_primary_lock(primary.into());
-    request.set_start_version(start_ts);
-    request.set_for_update_ts(start_ts);
     request.set_lock_ttl(1);
     request.set_wait_timeout(-1);
-    let response = wire.call(request).await;
-    assert!(response.get_errors().is_empty(), "{response:?}");
+    wire.serve(request).await;
 }
 
 /// Simulates clients that crash at every stage of a transaction. Returns the last start timestamp.
@@ -153,21 +121,17 @@ async fn pd_resolves_locks_of_crashed_clients_without_readers() {
     let flags = FLAGS.iter().chain(&["--separate-keyspaces", "false"]);
     let flags = flags.map(ToString::to_string).collect();
     let mut pd = PdServer::start_with(flags).await.unwrap();
-    let mut server = TikvServer::builder()
-        .pd_endpoints(pd.address().to_string())
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_store(&pd, "").await;
     let client = clients::transactional(&server).await;
     let wire = Wire::connect(&server).await;
     let names = ["dead-1", "orphan", "async-3", "torn-1", "statement-1"];
     let old: Vec<(&str, &str)> = names.iter().map(|name| (*name, "old")).collect();
     write(&client, &old).await;
     let last = clients_die(&client, &wire).await;
-    assert!(locked(&client).await.len() > 600);
+    assert!(locked_keys(&client).await.len() > 600);
 
-    until(pd.address(), "the safe point", |points| points.gc >= last).await;
-    assert_eq!(locked(&client).await, Vec::<String>::new());
+    until(pd.address(), |points| points.gc >= last).await;
+    assert_eq!(locked_keys(&client).await, Vec::<String>::new());
     let expected = [
         ("committed-1", Some("of a dead client")),
         ("committed-2", Some("of a dead client")),
@@ -193,26 +157,20 @@ async fn pd_resolves_locks_of_crashed_clients_without_readers() {
 
 #[tokio::test]
 async fn a_live_transaction_keeps_its_snapshot_and_its_locks() {
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(EMBEDDED)
-        .start()
-        .await
-        .unwrap();
-    let pd = embedded_pd(&server);
+    let mut server = start_one_region(EMBEDDED).await;
+    let pd = server.pd_address();
     let client = clients::transactional(&server).await;
     write(&client, &[("k", "old"), ("read", "old")]).await;
     // The client sends transaction heartbeats automatically.
-    let options = TransactionOptions::new_pessimistic().drop_check(CheckLevel::None);
-    let mut living = client.begin_with_options(options).await.unwrap();
+    let mut living = clients::begin_pessimistic(&client).await;
     let start_ts = living.start_timestamp().version();
     living.lock_keys(["k".to_owned()]).await.unwrap();
     write(&client, &[("read", "new")]).await;
 
-    let held = until(pd, "held back", |points| points.gc == start_ts - 1).await;
+    let held = until(pd, |points| points.gc == start_ts - 1).await;
     assert!(held.txn >= start_ts);
     let later = timestamp(&client).await;
-    let held = until(pd, "a later run", |points| points.txn > later).await;
+    let held = until(pd, |points| points.txn > later).await;
     assert_eq!(held.gc, start_ts - 1);
     let last_run = state(pd).await["last_run"].take();
     assert_eq!(last_run["result"], "held", "{last_run}");
@@ -223,7 +181,7 @@ async fn a_live_transaction_keeps_its_snapshot_and_its_locks() {
     living.put("k".to_owned(), "new".to_owned()).await.unwrap();
     living.commit().await.unwrap();
 
-    until(pd, "let go", |points| points.gc > later).await;
+    until(pd, |points| points.gc > later).await;
     assert_eq!(read(&client, "k").await.as_deref(), Some("new"));
     let log = server.log();
     let line = log
@@ -239,46 +197,31 @@ async fn a_live_transaction_keeps_its_snapshot_and_its_locks() {
 #[tokio::test]
 async fn a_store_of_raw_values_that_expire_has_no_locks() {
     let config = format!("{EMBEDDED}\n[storage]\nenable-ttl = true");
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(&config)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_one_region(&config).await;
     let raw = clients::raw(&server).await;
     raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
-    until(embedded_pd(&server), "moved", |points| points.gc > 0).await;
+    until(server.pd_address(), |points| points.gc > 0).await;
     server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn locks_of_keyspaces_are_resolved_too() {
     let config = format!("{EMBEDDED}\n[storage]\napi-version = 2\nenable-ttl = true");
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(&config)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_one_region(&config).await;
     let client = clients::transactional_in_keyspace(&server).await;
-    let wire = Wire::connect(&server).await;
+    let mut wire = Wire::connect(&server).await;
+    wire.speak(APIVersion::V2);
     let raw = clients::raw_in_keyspace(&server).await;
     raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
     write(&client, &[("k", "old")]).await;
     let start_ts = timestamp(&client).await;
-    let mut request = PrewriteRequest::default();
-    request.mut_mutations().push(put(b"x\0\0\0k", b"new"));
-    request.set_primary_lock(b"x\0\0\0k".to_vec());
-    request.set_start_version(start_ts);
+    let mut request = requests::prewrite([put("x\0\0\0k", "new")], start_ts);
     request.set_lock_ttl(1);
-    request.set_context(wire.ctx());
-    request.mut_context().set_api_version(APIVersion::V2);
-    let outcome = wire.ask(&request).await;
-    assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
-    assert_eq!(locked(&client).await.len(), 1);
-    let pd = embedded_pd(&server);
-    until(pd, "the safe point", |points| points.gc >= start_ts).await;
-    assert_eq!(locked(&client).await, Vec::<String>::new());
+    wire.serve(request).await;
+    assert_eq!(locked_keys(&client).await.len(), 1);
+    let pd = server.pd_address();
+    until(pd, |points| points.gc >= start_ts).await;
+    assert_eq!(locked_keys(&client).await, Vec::<String>::new());
     assert_eq!(read(&client, "k").await.as_deref(), Some("old"));
     server.stop().await.unwrap();
 }

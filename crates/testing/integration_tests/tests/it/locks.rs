@@ -3,16 +3,14 @@
 
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CheckTxnStatusRequest, CommitRequest, CommitResponse, PrewriteRequest,
-    TxnHeartBeatRequest,
-};
+use kvproto::kvrpcpb::CommitResponse;
 use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 use tikv_client::{KvPair, Timestamp, TimestampExt, TransactionClient};
 use tokio::time::Instant;
 
 use crate::clients::{self, begin, optimistic, read, timestamp, write};
-use crate::wire::{Wire, put};
+use crate::wire::Wire;
 
 /// Long enough that a test which has to wait for it fails by its own deadline.
 const LONG_TTL_MS: u64 = 600_000;
@@ -36,27 +34,31 @@ impl Scene {
         }
     }
 
-    /// A client prewrites both keys and dies. Returns its start timestamp.
-    async fn prewritten(&self, ttl_ms: u64) -> u64 {
+    /// A client prewrites `keys` and dies. Returns its start timestamp.
+    async fn abandon(&self, primary: &str, keys: &[&str], ttl_ms: u64) -> u64 {
+        let keys = Vec::from_iter(keys.iter().map(|key| key.as_bytes()));
         let start_ts = timestamp(&self.client).await;
+
         self.wire
-            .prewrite(b"primary", &[b"primary", b"secondary"], start_ts, ttl_ms)
+            .prewrite(primary.as_bytes(), &keys, start_ts, ttl_ms)
             .await;
         start_ts
     }
 
+    /// Abandons a transaction on the two keys of the scene.
+    async fn prewritten(&self, ttl_ms: u64) -> u64 {
+        self.abandon("primary", &["primary", "secondary"], ttl_ms)
+            .await
+    }
+
     async fn commit(&self, keys: &[&[u8]], start_ts: u64) -> CommitResponse {
-        let mut request = CommitRequest::default();
-        request.set_keys(keys.iter().map(|key| key.to_vec()).collect());
-        request.set_start_version(start_ts);
-        request.set_commit_version(timestamp(&self.client).await);
+        let commit_ts = timestamp(&self.client).await;
+        let request = requests::commit(keys, start_ts, commit_ts);
         self.wire.call(request).await
     }
 
-    async fn locks(&self) -> Vec<Vec<u8>> {
-        let now = self.client.current_timestamp().await.unwrap();
-        let locks = self.client.scan_locks(&now, .., 1_000).await.unwrap();
-        locks.into_iter().map(|lock| lock.key).collect()
+    async fn locks(&self) -> Vec<String> {
+        clients::locked_keys(&self.client).await
     }
 
     async fn read_both(&self) -> [Option<String>; 2] {
@@ -79,20 +81,14 @@ fn both(value: &str) -> [Option<String>; 2] {
 async fn an_expired_transaction_is_rolled_back_by_a_reader() {
     let scene = Scene::new().await;
     let start_ts = scene.prewritten(1).await;
-    assert_eq!(
-        scene.locks().await,
-        [b"primary".to_vec(), b"secondary".to_vec()]
-    );
+    assert_eq!(scene.locks().await, ["primary", "secondary"]);
     assert_eq!(scene.read_both().await, both("old"));
     assert!(scene.locks().await.is_empty());
 
     // The client was only slow: it can neither commit nor begin again.
     let late = scene.commit(&[b"primary"], start_ts).await;
     assert!(late.get_error().has_txn_lock_not_found(), "{late:?}");
-    let mut again = PrewriteRequest::default();
-    again.mut_mutations().push(put(b"primary", b"too late"));
-    again.set_primary_lock(b"primary".to_vec());
-    again.set_start_version(start_ts);
+    let mut again = requests::prewrite([put("primary", "too late")], start_ts);
     again.set_lock_ttl(LONG_TTL_MS);
     let rejected = scene.wire.call(again).await;
     assert!(rejected.get_errors()[0].has_conflict(), "{rejected:?}");
@@ -125,7 +121,7 @@ async fn a_commit_that_was_not_finished_is_finished_by_a_reader() {
     let start_ts = scene.prewritten(LONG_TTL_MS).await;
     let committed = scene.commit(&[b"primary"], start_ts).await;
     assert!(!committed.has_error(), "{committed:?}");
-    assert_eq!(scene.locks().await, [b"secondary".to_vec()]);
+    assert_eq!(scene.locks().await, ["secondary"]);
     assert_eq!(scene.read_both().await, both("of a dead client"));
     assert!(scene.locks().await.is_empty());
     // The late second commit of the client finds its work done.
@@ -138,11 +134,10 @@ async fn a_commit_that_was_not_finished_is_finished_by_a_reader() {
 async fn a_rollback_that_was_not_finished_is_finished_by_a_reader() {
     let scene = Scene::new().await;
     let start_ts = scene.prewritten(LONG_TTL_MS).await;
-    let mut rollback = BatchRollbackRequest::default();
-    rollback.mut_keys().push(b"primary".to_vec());
-    rollback.set_start_version(start_ts);
-    let rolled_back = scene.wire.call(rollback).await;
-    assert!(!rolled_back.has_error(), "{rolled_back:?}");
+    scene
+        .wire
+        .serve(requests::rollback(["primary"], start_ts))
+        .await;
     assert_eq!(scene.read_both().await, both("old"));
     assert!(scene.locks().await.is_empty());
     scene.end().await;
@@ -153,11 +148,7 @@ async fn a_rollback_that_was_not_finished_is_finished_by_a_reader() {
 #[tokio::test]
 async fn a_transaction_whose_primary_was_never_written_is_rolled_back() {
     let scene = Scene::new().await;
-    let start_ts = timestamp(&scene.client).await;
-    scene
-        .wire
-        .prewrite(b"never written", &[b"secondary"], start_ts, 1)
-        .await;
+    let start_ts = scene.abandon("never written", &["secondary"], 1).await;
     let mut reader = begin(&scene.client).await;
     let error = reader.get("secondary".to_owned()).await.unwrap_err();
     assert!(format!("{error:?}").contains("TxnNotFound"), "{error:?}");
@@ -167,11 +158,7 @@ async fn a_transaction_whose_primary_was_never_written_is_rolled_back() {
     assert!(scene.locks().await.is_empty());
     assert_eq!(scene.read_both().await, both("old"));
     // Its primary cannot come late.
-    let mut late = PrewriteRequest::default();
-    late.mut_mutations()
-        .push(put(b"never written", b"too late"));
-    late.set_primary_lock(b"never written".to_vec());
-    late.set_start_version(start_ts);
+    let mut late = requests::prewrite([put("never written", "too late")], start_ts);
     late.set_lock_ttl(1);
     let rejected = scene.wire.call(late).await;
     assert!(rejected.get_errors()[0].has_conflict(), "{rejected:?}");
@@ -184,11 +171,7 @@ async fn scans_and_batches_resolve_what_they_meet() {
     for n in 0..40 {
         let (committed, dead) = (format!("k{n:02}-committed"), format!("k{n:02}-dead"));
         write(&scene.client, &[(&committed, "x")]).await;
-        let start_ts = timestamp(&scene.client).await;
-        scene
-            .wire
-            .prewrite(dead.as_bytes(), &[dead.as_bytes()], start_ts, 1)
-            .await;
+        scene.abandon(&dead, &[&dead], 1).await;
     }
     let mut reader = begin(&scene.client).await;
     let range = || "k".to_owned().."l".to_owned();
@@ -259,10 +242,7 @@ async fn a_lock_from_the_future_does_not_stop_a_snapshot() {
 async fn a_heartbeat_keeps_a_transaction_alive() {
     let scene = Scene::new().await;
     let start_ts = scene.prewritten(1).await;
-    let mut heartbeat = TxnHeartBeatRequest::default();
-    heartbeat.set_primary_lock(b"primary".to_vec());
-    heartbeat.set_start_version(start_ts);
-    heartbeat.set_advise_lock_ttl(LONG_TTL_MS);
+    let mut heartbeat = requests::heartbeat("primary", start_ts, LONG_TTL_MS);
     let response = scene.wire.call(heartbeat.clone()).await;
     assert_eq!(
         (response.has_error(), response.get_lock_ttl()),
@@ -273,10 +253,8 @@ async fn a_heartbeat_keeps_a_transaction_alive() {
     heartbeat.set_advise_lock_ttl(1);
     assert_eq!(scene.wire.call(heartbeat).await.get_lock_ttl(), LONG_TTL_MS);
 
-    let mut check = CheckTxnStatusRequest::default();
-    check.set_primary_key(b"primary".to_vec());
-    check.set_lock_ts(start_ts);
-    check.set_current_ts(timestamp(&scene.client).await);
+    let now = timestamp(&scene.client).await;
+    let mut check = requests::check_txn_status("primary", start_ts, now);
     check.set_rollback_if_not_exist(true);
     let alive = scene.wire.call(check).await;
     assert_eq!(
@@ -298,21 +276,13 @@ async fn gc_resolves_every_lock_below_the_safe_point() {
     scene.commit(&[b"primary"], finished).await;
     for n in 0..30 {
         let key = format!("k{n}");
-        let start_ts = timestamp(&scene.client).await;
-        scene
-            .wire
-            .prewrite(key.as_bytes(), &[key.as_bytes()], start_ts, LONG_TTL_MS)
-            .await;
+        scene.abandon(&key, &[&key], LONG_TTL_MS).await;
     }
     let safe_point = scene.client.current_timestamp().await.unwrap();
-    let young = timestamp(&scene.client).await;
-    scene
-        .wire
-        .prewrite(b"young", &[b"young"], young, LONG_TTL_MS)
-        .await;
+    scene.abandon("young", &["young"], LONG_TTL_MS).await;
     assert_eq!(scene.locks().await.len(), 32);
     assert!(scene.client.gc(safe_point).await.unwrap());
-    assert_eq!(scene.locks().await, [b"young".to_vec()]);
+    assert_eq!(scene.locks().await, ["young"]);
     assert_eq!(scene.read_both().await, both("of a dead client"));
     scene.end().await;
 }
@@ -323,20 +293,13 @@ async fn locks_and_half_finished_commits_survive_a_kill() {
     let start_ts = scene.prewritten(LONG_TTL_MS).await;
     let committed = scene.commit(&[b"primary"], start_ts).await;
     assert!(!committed.has_error(), "{committed:?}");
-    let open = timestamp(&scene.client).await;
-    scene
-        .wire
-        .prewrite(b"open", &[b"open"], open, LONG_TTL_MS)
-        .await;
+    let open = scene.abandon("open", &["open"], LONG_TTL_MS).await;
     scene.server.kill().unwrap();
     scene.server.restart().await.unwrap();
     scene.client = clients::transactional(&scene.server).await;
     scene.wire = Wire::connect(&scene.server).await;
 
-    assert_eq!(
-        scene.locks().await,
-        [b"open".to_vec(), b"secondary".to_vec()]
-    );
+    assert_eq!(scene.locks().await, ["open", "secondary"]);
     assert_eq!(scene.read_both().await, both("of a dead client"));
     let committed = scene.commit(&[b"open"], open).await;
     assert!(!committed.has_error(), "{committed:?}");

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use test_cluster::{PdServer, TikvServer};
-use tikv_client::{Key, Value};
+use test_cluster::PdServer;
+use tikv_client::Value;
 
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::{until, until_replicated, voters};
+use crate::servers::start_stores;
 
 const SMALL_REGIONS: &str = "[coprocessor]\nregion-max-keys = 10\nregion-split-keys = 7\n\
     batch-split-limit = 100\n[raftstore]\nregion-split-check-diff = \"1B\"\n\
@@ -25,18 +26,12 @@ fn key(number: u32) -> String {
 async fn the_client_works_on_forty_regions_of_three_stores() {
     let pd = PdServer::start().await.unwrap();
     let endpoint = pd.address().to_string();
-    let mut servers = Vec::new();
-    for _ in 0..STORES {
-        let builder = TikvServer::builder().config(SMALL_REGIONS);
-        servers.push(builder.pd_endpoints(&endpoint).start().await.unwrap());
-    }
-    let first = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, first, |region, _| voters(region) == STORES).await;
+    let mut servers = start_stores(&pd, STORES, SMALL_REGIONS).await;
+    until_replicated(&endpoint).await;
+
     // Raw keys do not count towards the limit, so transactional keys make the regions.
     let client = clients::transactional(&servers[1]).await;
-    let marks: Vec<String> = (0..KEYS).map(key).collect();
-    let marks: Vec<_> = marks.iter().map(|key| (key.as_str(), "mark")).collect();
-    clients::write(&client, &marks).await;
+    clients::write_all(&client, (0..KEYS).map(|number| (key(number), "mark"))).await;
     let raw = clients::raw(&servers[0]).await;
     let mut wanted: BTreeMap<String, String> = BTreeMap::new();
     for number in 0..KEYS {
@@ -62,30 +57,15 @@ async fn the_client_works_on_forty_regions_of_three_stores() {
         .scan("key".to_owned().."kez".to_owned(), KEYS)
         .await
         .unwrap();
-    let found: BTreeMap<String, String> = found
-        .into_iter()
-        .map(|pair| {
-            (
-                text(pair.key()),
-                String::from_utf8(pair.value().clone()).unwrap(),
-            )
-        })
-        .collect();
-    assert_eq!(found, wanted);
+    assert_eq!(BTreeMap::from_iter(clients::texts(found)), wanted);
     let got = raw.batch_get((0..KEYS).map(key)).await.unwrap();
     assert_eq!(got.len(), wanted.len());
     // It ends where it should, not at the end of all regions.
     let some = raw.scan(key(95)..=key(131), 50).await.unwrap();
     assert_eq!(some.len(), 7);
 
-    let mut transaction = client.begin_optimistic().await.unwrap();
-    for number in 0..KEYS {
-        transaction
-            .put(format!("txn{number:05}"), number.to_string())
-            .await
-            .unwrap();
-    }
-    transaction.commit().await.unwrap();
+    let pairs = (0..KEYS).map(|number| (format!("txn{number:05}"), number.to_string()));
+    clients::write_all(&client, pairs).await;
     let mut transaction = client.begin_pessimistic().await.unwrap();
     let all = transaction
         .scan("txn".to_owned().."txo".to_owned(), KEYS + 1)
@@ -114,8 +94,4 @@ async fn the_client_works_on_forty_regions_of_three_stores() {
     for server in &mut servers {
         server.check_healthy().unwrap();
     }
-}
-
-fn text(key: &Key) -> String {
-    String::from_utf8(Vec::from(key.clone())).unwrap()
 }

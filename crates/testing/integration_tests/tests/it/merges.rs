@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, TikvServer, Wait};
+use test_cluster::{Cluster, TikvServer, retry};
 use tikv_client::Backoff;
 
 use crate::clients;
 use crate::pd_ctl::Admin;
 use crate::replicas::FIRST_REGIONS;
+use crate::router::encode;
 
 const SPLITS: usize = 24;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,19 +21,15 @@ fn key(number: usize) -> String {
     format!("key{number:04}")
 }
 
-/// Returns the boundary before a key of seven bytes, encoded as transactions need it.
+/// Returns the boundary before a key, encoded as transactions need it.
 fn boundary(number: usize) -> String {
-    let hex = key(number)
-        .bytes()
-        .map(|it| format!("{it:02x}"))
-        .collect::<Vec<_>>();
-    format!("{}00fe", hex.concat())
+    hex::encode(encode(key(number).as_bytes()))
 }
 
 /// Starts a cluster with `SPLITS` more regions, and returns the ids of all regions in key order.
 async fn split_cluster() -> (Cluster, Admin, Vec<u64>) {
     let cluster = Cluster::start().await.unwrap();
-    let admin = Admin::http_only(cluster.pd_endpoints()[0].parse().unwrap());
+    let admin = Admin::http_only(cluster.pd());
     let keys = json!({ "split_keys": (1..=SPLITS).map(boundary).collect::<Vec<_>>() });
     admin.send(&format!("POST v1/regions/split {keys}")).await;
     let is_split = |it: &Value| it["count"] == FIRST_REGIONS + SPLITS;
@@ -55,7 +52,7 @@ pub(crate) fn has_format(server: &TikvServer, format: u64) -> bool {
 
 /// Splits the only region of a server, and merges the halves again.
 pub(crate) async fn split_and_merge(server: &TikvServer) {
-    let admin = Admin::http_only(server.pd_endpoints()[0].parse().unwrap());
+    let admin = Admin::http_only(server.pd_address());
     let keys = json!({ "split_keys": [boundary(0)] });
     admin.send(&format!("POST v1/regions/split {keys}")).await;
     let all = admin
@@ -81,12 +78,9 @@ async fn small_regions_merge_under_load_and_stay_merged_after_a_crash() {
     let (mut cluster, admin, _) = split_cluster().await;
     let raw = clients::raw(&cluster.servers[0]).await;
     let pairs: Vec<_> = (0..=SPLITS).map(|it| (key(it), it.to_string())).collect();
-    let borrowed: Vec<_> = pairs.iter().map(|(k, v)| (&**k, &**v)).collect();
-    clients::write(
-        &clients::transactional(&cluster.servers[0]).await,
-        &borrowed,
-    )
-    .await;
+    let client = clients::transactional(&cluster.servers[0]).await;
+    clients::write_all(&client, pairs.clone()).await;
+    drop(client);
 
     let is_merged = Cell::new(false);
     let writes = async {
@@ -164,10 +158,7 @@ async fn merge_by_hand_needs_neighbours_in_one_keyspace() {
     }
     assert!(cluster.servers.iter().all(|it| has_format(it, 2)));
     // PD rejects the request while it balances the leader of one of the regions.
-    let mut wait = Wait::up_to(TIMEOUT);
-    while let Err(error) = admin.http(&merge(ids[2], ids[1])).await {
-        wait.pause(&error).await;
-    }
+    retry(TIMEOUT, async || admin.http(&merge(ids[2], ids[1])).await).await;
     until_regions(&admin, FIRST_REGIONS + SPLITS - 1).await;
     let merged = admin.send(&format!("GET v1/region/id/{}", ids[1])).await;
     assert_eq!(merged["start_key"], boundary(1).to_uppercase());

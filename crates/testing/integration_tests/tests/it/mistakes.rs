@@ -6,7 +6,8 @@ use tempfile::TempDir;
 use test_cluster::{Cluster, TikvServer};
 
 use crate::clients;
-use crate::failures::{commands, ctl, eventually, text};
+use crate::failures::{commands, ctl, text};
+use crate::servers::until_logged;
 use crate::wire::{Wire, pd_client};
 
 async fn copy_of(server: &mut TikvServer) -> TempDir {
@@ -92,12 +93,7 @@ async fn data_of_another_cluster_and_a_duplicate_address_are_rejected() {
 
     let joining = TikvServer::builder().join(&ours);
     let foreign = joining.start_in(theirs.copy_home().unwrap()).await.unwrap();
-    eventually("a warning", || {
-        foreign
-            .log()
-            .contains("to join, start with an empty data directory")
-    })
-    .await;
+    until_logged(&foreign, "to join, start with an empty data directory").await;
     assert_serves(&ours, "ours").await;
     let client = clients::transactional(&foreign).await;
     assert_eq!(clients::read(&client, "k").await.unwrap(), "theirs");

@@ -16,6 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
 use crate::clients;
+use crate::pages::blocks;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/monitoring.md");
 const RULES: &str = include_str!("../../../../../docs/operate/monitoring/alerts.yml");
@@ -149,7 +150,7 @@ async fn until_only_leader_reports(cluster: &Cluster, leader: usize) {
         let mut wrong = Vec::new();
         for (index, server) in cluster.servers.iter().enumerate() {
             let is_leader = index == leader;
-            for address in [server.status_address(), pd_address(server)] {
+            for address in [server.status_address(), server.pd_address()] {
                 let metrics = scrape(address).await;
                 let flags = [
                     ("etcd_server_is_leader", is_leader),
@@ -173,10 +174,6 @@ async fn until_only_leader_reports(cluster: &Cluster, leader: usize) {
     .await;
 }
 
-fn pd_address(server: &TikvServer) -> SocketAddr {
-    server.pd_endpoints()[0].parse().unwrap()
-}
-
 #[test]
 fn needs_of_a_query_are_its_metrics_labels_and_label_values() {
     let found = needs(r#"sum by (instance, To) (rate(pd_a{job="x", type=~"b|pd_c"}[1m])) > up"#);
@@ -198,8 +195,9 @@ async fn cluster_gauges_move_with_the_pd_leader() {
     let former = cluster.pd_leader().await.unwrap();
     until_only_leader_reports(&cluster, former).await;
 
-    let (pd, next) = (pd_address(&cluster.servers[former]), (former + 1) % 3);
-    let url = format!("http://{}", pd_address(&cluster.servers[next]));
+    let pd = cluster.servers[former].pd_address();
+    let next = (former + 1) % 3;
+    let url = format!("http://{}", cluster.servers[next].pd_address());
     until(TIMEOUT, "leader transfer", async || {
         let members = get(pd, "/pd/api/v1/members").await.unwrap().body;
         let members: Value = serde_json::from_str(&members).unwrap_or_default();
@@ -249,13 +247,7 @@ impl Prometheus {
             });
             lines.collect()
         };
-        let config = PAGE
-            .split("```yaml\n")
-            .nth(1)
-            .unwrap()
-            .split("```")
-            .next()
-            .unwrap();
+        let config = blocks(PAGE, "yaml")[0];
         let (config, path) = (shorten(config), |name| home.path().join(name));
         assert!(
             !config.contains("tikv1"),

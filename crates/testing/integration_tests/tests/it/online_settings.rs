@@ -3,33 +3,16 @@
 use std::fs;
 use std::time::Duration;
 
-use serde_json::json;
-use test_cluster::{TikvServer, Wait, get, request};
+use serde_json::{Value, json};
+use test_cluster::{TikvServer, poll_until};
 
 use crate::clients;
 use crate::failures::eventually;
+use crate::servers::{count_threads, get_json, set_config};
 
 async fn set(server: &TikvServer, key: &str, value: &str) {
     // TiDB sends every value as a string.
-    let body = json!({ key: value }).to_string();
-    let response = request(
-        server.status_address(),
-        "POST",
-        "/config",
-        &[],
-        body.as_bytes(),
-    );
-
-    let response = response.await.unwrap();
-    assert_eq!(response.status, 200, "{key}: {}", response.body);
-}
-
-fn has_thread(server: &TikvServer, name: &str) -> bool {
-    let threads = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap();
-    let mut names =
-        threads.flat_map(|thread| fs::read_to_string(thread.unwrap().path().join("comm")));
-
-    names.any(|found| found.trim_end() == name)
+    set_config(server, json!({ key: value })).await;
 }
 
 /// Returns the newest file in which RocksDB has recorded its options.
@@ -47,13 +30,11 @@ fn rocksdb_options(server: &TikvServer) -> String {
 async fn pools_are_resized() {
     let config = "readpool.unified.max-thread-count = 2";
     let server = TikvServer::builder().config(config).start().await.unwrap();
-    assert!(!has_thread(&server, "unified-read-4"));
+    let has_fifth_thread = || count_threads(&server, "unified-read-4") > 0;
+    assert!(!has_fifth_thread());
 
     set(&server, "readpool.unified.max-thread-count", "5").await;
-    eventually("a fifth read thread", || {
-        has_thread(&server, "unified-read-4")
-    })
-    .await;
+    eventually("a fifth read thread", has_fifth_thread).await;
 
     // One of the jobs is the flush.
     set(&server, "rocksdb.max-background-jobs", "12").await;
@@ -72,16 +53,9 @@ async fn shorter_interval_advances_the_resolved_timestamp_at_once() {
 
     set(&server, "resolved-ts.advance-ts-interval", "50ms").await;
 
-    let pd = server.pd_endpoints()[0].parse().unwrap();
-    let mut wait = Wait::up_to(Duration::from_mins(1));
-    loop {
-        let body = get(pd, "/pd/api/v1/min-resolved-ts").await.unwrap().body;
-        let report: serde_json::Value = serde_json::from_str(&body).unwrap();
-        if report["min_resolved_ts"].as_u64() > Some(now) {
-            break;
-        }
-        wait.pause(body).await;
-    }
+    let report = || get_json(server.pd_address(), "/pd/api/v1/min-resolved-ts");
+    let has_advanced = |report: &Value| report["min_resolved_ts"].as_u64() > Some(now);
+    poll_until(Duration::from_mins(1), report, has_advanced).await;
 }
 
 #[tokio::test]

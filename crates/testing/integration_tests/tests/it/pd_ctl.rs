@@ -94,6 +94,13 @@ impl Admin {
         }
     }
 
+    /// Waits until this many PD members are voters.
+    pub(crate) async fn until_pd_voters(&self, count: usize) {
+        let is_voter = |member: &&Value| member["is_voter"] == true;
+        let is_reached = |members: &Value| items(members).iter().filter(is_voter).count() == count;
+        self.until("PD voters", "v1/health", is_reached).await;
+    }
+
     /// Waits until a count in the status of a store satisfies the condition.
     async fn until_count(&self, store: u64, name: &str, is_so: impl Fn(u64) -> bool) {
         let is_so = |it: &Value| is_so(it["status"][name].as_u64().unwrap());
@@ -286,8 +293,7 @@ async fn scale_in(admin: &Admin, store: u64) {
 
 /// Makes the member of `servers[1]` the PD leader, and loses `servers[2]`.
 async fn members(admin: &Admin, servers: &mut [TikvServer]) {
-    let is_full = |it: &Value| items(it).iter().filter(|it| it["is_voter"] == true).count() == 3;
-    admin.until("PD voters", "v1/health", is_full).await;
+    admin.until_pd_voters(3).await;
     let members = admin.run("member", "GET v1/members").await;
     let name = |server: &TikvServer| {
         let url = format!("http://{}", server.pd_endpoints()[0]);

@@ -33,6 +33,11 @@ pub(crate) async fn change_fence(pds: &[PdServer], method: &str, token: u64) -> 
     }
 }
 
+/// Posts the metadata of another PD, and returns the status code.
+async fn import_into(pd: &PdServer, import: &Value) -> u16 {
+    send(pd, "POST", "metadata", import).await.status
+}
+
 async fn assert_fenced(client: &Client) {
     let error = client.id().await.unwrap_err();
     assert!(error.to_string().contains("this PD is fenced"), "{error}");
@@ -100,20 +105,11 @@ async fn import_continues_a_cluster_once_its_fence_is_lifted() {
     let entries: Value = serde_json::from_str(&page.body).unwrap();
 
     let mut import = json!({ "cluster-id": 1, "copy-id": 7, "entries": entries });
-    assert_eq!(
-        send(&empty[0], "POST", "metadata", &import).await.status,
-        400
-    );
+    assert_eq!(import_into(&empty[0], &import).await, 400);
 
     import["cluster-id"] = cluster["id"].clone();
-    assert_eq!(
-        send(&source[0], "POST", "metadata", &import).await.status,
-        400
-    );
-    assert_eq!(
-        send(&empty[0], "POST", "metadata", &import).await.status,
-        200
-    );
+    assert_eq!(import_into(&source[0], &import).await, 400);
+    assert_eq!(import_into(&empty[0], &import).await, 200);
 
     assert_eq!(change_fence(&empty, "DELETE", 1).await, 400);
     let client = client.reconnected(empty[0].address());

@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, WriteFlags};
 use kvproto::pdpb::{AllocIDRequest, GetMembersRequest, GetMembersResponse, PdClient, TsoRequest};
-use test_cluster::{PdServer, TikvServer, Wait, request};
+use test_cluster::{PdServer, TikvServer, Wait, request, retry};
 use test_tools::tier::time_limit;
-use tokio::time::{Instant, interval};
 
+use crate::pd_ctl::Admin;
 use crate::wire::pd_client_at;
 
 /// Timeout for a new PD leader on a busy machine.
@@ -53,13 +53,7 @@ impl Client {
     /// Gets the members, with retries like a real client: a change of leadership aborts a member's
     /// calls.
     async fn members(&self) -> GetMembersResponse {
-        let begun = Instant::now();
-        loop {
-            match self.ask().await {
-                Ok(members) => return members,
-                Err(error) => assert!(begun.elapsed() < time_limit(TIMEOUT), "{error}"),
-            }
-        }
+        retry(TIMEOUT, || self.ask()).await
     }
 
     async fn ask(&self) -> grpcio::Result<GetMembersResponse> {
@@ -142,19 +136,7 @@ async fn one_becomes_three_and_any_of_them_may_die() {
         clients.push(client);
     }
     // A member is listed while it is still a learner.
-    let (begun, mut ticks) = (Instant::now(), interval(Duration::from_millis(20)));
-    let health = || test_cluster::get(pds[0].address(), "/pd/api/v1/health");
-    let all_vote = |body: &str| {
-        let members: Vec<serde_json::Value> = serde_json::from_str(body).unwrap_or_default();
-        members.iter().filter(|it| it["is_voter"] == true).count() == 3
-    };
-    while !health().await.is_ok_and(|it| all_vote(&it.body)) {
-        assert!(
-            begun.elapsed() < time_limit(TIMEOUT),
-            "the learners are not promoted"
-        );
-        ticks.tick().await;
-    }
+    Admin::http_only(pds[0].address()).until_pd_voters(3).await;
     for _ in 0..3 {
         let leader = clients[0].until_members_are(&["a", "b", "c"]).await;
         let dead = ["a", "b", "c"].iter().position(|it| *it == leader).unwrap();
@@ -212,7 +194,7 @@ async fn five_servers_can_have_a_member_each_and_lose_two() {
     while servers.len() < 5 {
         servers.push(builder().join(&servers[0]).start().await.unwrap());
     }
-    let client = Client::of(servers[4].pd_endpoints()[0].parse().unwrap()).await;
+    let client = Client::of(servers[4].pd_address()).await;
     assert_eq!(client.members().await.get_members().len(), 5);
     let before = client.until_served().await;
     drop(servers.drain(..2));

@@ -1,11 +1,10 @@
 //! PD's shared port for HTTP, gRPC and the etcd API, both embedded and standalone.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{Channel, ChannelBuilder, EnvBuilder, WriteFlags};
+use grpcio::{Channel, WriteFlags};
 use kvproto::etcdserverpb::{
     ClusterClient, Compare, Compare_CompareTarget, KvClient, LeaseClient, LeaseGrantRequest,
     MemberListRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchClient, WatchRequest,
@@ -16,29 +15,21 @@ use serde_json::Value;
 use test_cluster::{PdServer, TikvServer, exchange, get};
 use tokio::task::JoinSet;
 
+use crate::servers::get_json;
+use crate::wire::channel;
+
 fn connect(address: SocketAddr) -> Channel {
-    let env = EnvBuilder::new().cq_count(1).build();
-    ChannelBuilder::new(Arc::new(env)).connect(&address.to_string())
-}
-
-fn pd_address(server: &TikvServer) -> SocketAddr {
-    server.pd_endpoints()[0].parse().unwrap()
-}
-
-async fn json(address: SocketAddr, path: &str) -> Value {
-    let response = get(address, path).await.unwrap();
-    assert_eq!(response.status, 200, "{path}: {}", response.body);
-    serde_json::from_str(&response.body).unwrap_or_else(|error| panic!("{path}: {error}"))
+    channel(&address.to_string())
 }
 
 #[tokio::test]
 async fn http_and_grpc_share_the_port_of_the_embedded_pd() {
     let mut server = TikvServer::builder().one_region().start().await.unwrap();
-    let address = pd_address(&server);
+    let address = server.pd_address();
     let pd = PdClient::new(connect(address));
     let mut calls = JoinSet::new();
     for _ in 0..32 {
-        calls.spawn(async move { json(address, "/pd/api/v1/regions").await["count"].clone() });
+        calls.spawn(async move { get_json(address, "/pd/api/v1/regions").await["count"].clone() });
         let call = pd.get_members_async(&GetMembersRequest::default()).unwrap();
         calls.spawn(async move { call.await.unwrap().get_members().len().into() });
     }
@@ -46,22 +37,22 @@ async fn http_and_grpc_share_the_port_of_the_embedded_pd() {
         assert_eq!(count, Value::from(1));
     }
 
-    let region = &json(address, "/pd/api/v1/regions").await["regions"][0];
+    let region = &get_json(address, "/pd/api/v1/regions").await["regions"][0];
     assert_eq!(
         (&region["start_key"], &region["end_key"]),
         (&"".into(), &"".into())
     );
     let id = region["id"].as_u64().unwrap();
-    let same = json(address, &format!("/pd/api/v1/region/id/{id}")).await;
+    let same = get_json(address, &format!("/pd/api/v1/region/id/{id}")).await;
     assert_eq!(same["peers"], region["peers"]);
-    let stores = json(address, "/pd/api/v1/stores").await;
+    let stores = get_json(address, "/pd/api/v1/stores").await;
     let store = &stores["stores"][0]["store"];
     assert_eq!(store["address"], server.client_address().to_string());
     assert_eq!(store["status_address"], server.status_address().to_string());
     assert_eq!(store["state_name"], "Up");
-    let members = json(address, "/pd/api/v1/members").await;
+    let members = get_json(address, "/pd/api/v1/members").await;
     assert_eq!(members["leader"], members["members"][0]);
-    let version = json(address, "/pd/api/v1/config/cluster-version").await;
+    let version = get_json(address, "/pd/api/v1/config/cluster-version").await;
     assert_eq!(version, store["version"]);
     for path in [
         "version",
@@ -72,7 +63,7 @@ async fn http_and_grpc_share_the_port_of_the_embedded_pd() {
         "gc/safepoint",
         "schedulers",
     ] {
-        json(address, &format!("/pd/api/v1/{path}")).await;
+        get_json(address, &format!("/pd/api/v1/{path}")).await;
     }
     let metrics = get(address, "/metrics").await.unwrap();
     assert!(metrics.body.contains("pd_tso_timestamps_total"));
@@ -111,7 +102,7 @@ fn campaign(kv: &KvClient, name: &[u8], lease: i64) -> bool {
 #[tokio::test]
 async fn an_election_goes_to_the_next_when_the_leaders_lease_ends() {
     let mut server = TikvServer::start().await.unwrap();
-    let channel = connect(pd_address(&server));
+    let channel = connect(server.pd_address());
     let kv = KvClient::new(channel.clone());
     let members = ClusterClient::new(channel.clone());
     let members = members.member_list(&MemberListRequest::default()).unwrap();

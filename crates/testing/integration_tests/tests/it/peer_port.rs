@@ -1,9 +1,10 @@
 //! Stores with a separate port for other stores.
 
-use test_cluster::{PdServer, TikvServer, free_address};
+use test_cluster::{PdServer, free_address};
 
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::until_replicated;
+use crate::servers::start_store;
 
 /// No process listens on the addresses that are advertised to clients, so the stores can replicate
 /// only through their peer ports.
@@ -17,15 +18,13 @@ async fn stores_replicate_through_their_peer_ports() {
         if number > 0 {
             config.push_str(&format!("advertise-addr = '{}'", free_address()));
         }
-        let server = TikvServer::builder().pd_endpoints(&endpoint);
-        servers.push(server.config(&config).start().await.unwrap());
+        servers.push(start_store(&pd, &config).await);
         if number == 0 {
             let client = clients::raw(&servers[0]).await;
             client.put("k".to_owned(), "v".to_owned()).await.unwrap();
         }
     }
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
+    until_replicated(&endpoint).await;
     for server in &mut servers {
         server.stop().await.unwrap();
     }

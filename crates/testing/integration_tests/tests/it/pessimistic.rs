@@ -1,24 +1,17 @@
 //! Pessimistic transactions through `tikv-client`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use grpcio::{ChannelBuilder, EnvBuilder};
 use kvproto::kvrpcpb::GetLockWaitInfoRequest;
 use kvproto::tikvpb::TikvClient;
 use test_cluster::{TikvServer, get};
 use test_tools::tier::time_limit;
-use tikv_client::{CheckLevel, Error, Transaction, TransactionClient, TransactionOptions};
+use tikv_client::{Error, TransactionClient};
 use tokio::time::Instant;
 
-use crate::clients::{self, begin, read, write};
-
-/// A pessimistic transaction that may be dropped without a panic, as in a test that fails.
-async fn pessimistic(client: &TransactionClient) -> Transaction {
-    let options = TransactionOptions::new_pessimistic().drop_check(CheckLevel::None);
-    client.begin_with_options(options).await.unwrap()
-}
+use crate::clients::{self, begin_pessimistic, read, write};
+use crate::wire::channel;
 
 fn key(name: &str) -> String {
     name.to_owned()
@@ -26,11 +19,10 @@ fn key(name: &str) -> String {
 
 #[tokio::test]
 async fn locked_keys_are_read_written_and_committed() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("a", "1"), ("b", "2")]).await;
 
-    let mut transaction = pessimistic(&client).await;
+    let mut transaction = begin_pessimistic(&client).await;
     let found = transaction.get_for_update(key("a")).await.unwrap();
     assert_eq!(found, Some(b"1".to_vec()));
     assert_eq!(transaction.get_for_update(key("none")).await.unwrap(), None);
@@ -55,18 +47,16 @@ async fn locked_keys_are_read_written_and_committed() {
     assert_eq!(read(&client, "a").await.as_deref(), Some("10"));
     assert_eq!(read(&client, "b").await, None);
     assert_eq!(read(&client, "new").await.as_deref(), Some("20"));
-    let now = client.current_timestamp().await.unwrap();
-    assert!(client.scan_locks(&now, .., 10).await.unwrap().is_empty());
+    assert!(clients::locked_keys(&client).await.is_empty());
     server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_rollback_lets_the_next_one_in() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
-    let mut first = pessimistic(&client).await;
+    let (mut server, client) = clients::start_transactional().await;
+    let mut first = begin_pessimistic(&client).await;
     first.lock_keys([key("k")]).await.unwrap();
-    let mut second = pessimistic(&client).await;
+    let mut second = begin_pessimistic(&client).await;
     let waits = tokio::spawn(async move {
         second.put(key("k"), key("2")).await?;
         second.commit().await
@@ -82,9 +72,7 @@ async fn a_rollback_lets_the_next_one_in() {
 
 /// Waits until a lock request waits in the server.
 async fn until_a_request_waits(server: &TikvServer) {
-    let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
-    let channel = ChannelBuilder::new(environment).connect(&server.client_address().to_string());
-    let tikv = TikvClient::new(channel);
+    let tikv = TikvClient::new(channel(&server.client_address().to_string()));
     let deadline = Instant::now() + time_limit(Duration::from_secs(20));
     loop {
         let pending_call = tikv.get_lock_wait_info_async(&GetLockWaitInfoRequest::default());
@@ -103,7 +91,7 @@ fn is_conflict(error: &Error) -> bool {
 /// Adds one to a key, starting over as often as it must.
 async fn increment(client: &TransactionClient) {
     loop {
-        let mut transaction = pessimistic(client).await;
+        let mut transaction = begin_pessimistic(client).await;
         let added = async {
             let found = transaction.get_for_update(key("n")).await?;
             let before: u64 = found.map_or(0, |bytes| {
@@ -123,8 +111,7 @@ async fn increment(client: &TransactionClient) {
 async fn no_increment_is_lost() {
     const CLIENTS: u64 = 8;
     const EACH: u64 = 10;
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     join_all((0..CLIENTS).map(|_| async {
         for _ in 0..EACH {
             increment(&client).await;
@@ -138,9 +125,9 @@ async fn no_increment_is_lost() {
 
 #[tokio::test]
 async fn a_deadlock_is_reported_to_one_of_the_two() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
-    let (mut first, mut second) = (pessimistic(&client).await, pessimistic(&client).await);
+    let (mut server, client) = clients::start_transactional().await;
+    let mut first = begin_pessimistic(&client).await;
+    let mut second = begin_pessimistic(&client).await;
     first.lock_keys([key("a")]).await.unwrap();
     second.lock_keys([key("b")]).await.unwrap();
     let waits = tokio::spawn(async move {
@@ -154,10 +141,7 @@ async fn a_deadlock_is_reported_to_one_of_the_two() {
     second.rollback().await.unwrap();
     let (mut first, _) = waits.await.unwrap();
     drop(first.rollback().await);
-    let mut after = begin(&client).await;
-    after.put(key("a"), key("1")).await.unwrap();
-    after.put(key("b"), key("1")).await.unwrap();
-    after.commit().await.unwrap();
+    write(&client, &[("a", "1"), ("b", "1")]).await;
     let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
     for seen in [
         "tikv_lock_wait_ends_total{reason=\"deadlock\"} 1",

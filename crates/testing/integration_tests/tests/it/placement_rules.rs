@@ -5,15 +5,11 @@ use test_cluster::TikvServer;
 
 use crate::clients;
 use crate::failures::{ctl, eventually, text};
+use crate::pages::blocks;
 use crate::pd_ctl::{Admin, QUICK};
 
 const PAGE: &str = include_str!("../../../../../docs/operate/placement-rules.md");
 const ZONES: [&str; 5] = ["us", "us", "eu1", "eu2", "eu2"];
-
-fn example() -> Value {
-    let (_, rest) = PAGE.split_once("```json\n").unwrap();
-    rest.split_once("```").unwrap().0.parse().unwrap()
-}
 
 /// Returns the stores of a region's peers in ascending order, and that of its leader.
 fn placement(region: &Value) -> (Vec<u64>, Option<u64>) {
@@ -45,7 +41,7 @@ async fn documented_rules_place_a_range_and_keep_its_leader_in_its_zone() {
     let client = clients::transactional(&servers[0]).await;
     clients::write(&client, &[("eu/anna", "1"), ("other", "2")]).await;
 
-    let mut bundle = example();
+    let mut bundle: Value = blocks(PAGE, "json")[0].parse().unwrap();
     let [start, end] =
         ["start_key", "end_key"].map(|it| bundle["rules"][0][it].as_str().unwrap().to_owned());
     assert!(text(&ctl(&pd, "key eu/")).to_lowercase().contains(&start));

@@ -16,6 +16,8 @@ use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
 
 use crate::clients;
+use crate::failures::ctl;
+use crate::pages::blocks;
 
 const README: &str = include_str!("../../../../../README.md");
 const HTTP_API_PAGE: &str = include_str!("../../../../../docs/programs/http-api.md");
@@ -23,15 +25,9 @@ const HTTP_API_PAGE: &str = include_str!("../../../../../docs/programs/http-api.
 const PORTS: usize = 29;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Returns the README's first fenced block of one language.
-fn block(language: &str) -> &'static str {
-    let (_, rest) = README.split_once(&format!("```{language}\n")).unwrap();
-    rest.split_once("```").unwrap().0
-}
-
 /// Returns the arguments of `tikv-ctl` for the README's playground command.
 fn playground_arguments(first_port: u16) -> Vec<String> {
-    let mut lines = block("sh").lines();
+    let mut lines = blocks(README, "sh")[0].lines();
     let command = lines.find_map(|line| line.strip_prefix("cargo xtask "));
     // The default ports may be in use.
     let command = format!("{} --first-port {first_port}", command.unwrap());
@@ -107,11 +103,7 @@ async fn put_and_get(pds: &[&str], value: &str) -> tikv_client::Result<()> {
 
 /// Returns the exit code and the verdict of `tikv-ctl status`.
 fn verdict(pd: &str) -> (Option<i32>, Value) {
-    let mut tool = Command::new(binaries::tikv_ctl().unwrap());
-    let output = tool
-        .args(["--json", "--pd", pd, "status"])
-        .output()
-        .unwrap();
+    let output = ctl(&[pd.to_owned()], "--json status");
     let mut report: Value = serde_json::from_slice(&output.stdout).unwrap();
     (output.status.code(), report["verdict"].take())
 }
@@ -135,13 +127,11 @@ async fn readme_quick_start_prints_the_documented_output() {
     let welcome = playground.log();
 
     let mut results = Vec::new();
-    for step in block("console").split("$ target/debug/tikv-ctl ").skip(1) {
+    let session = blocks(README, "console")[0];
+    for step in session.split("$ target/debug/tikv-ctl ").skip(1) {
         let (command, documented) = step.split_once('\n').unwrap();
-        let output = Command::new(&program)
-            .args(["--pd", &format!("127.0.0.1:{first_port}")])
-            .args(command.split(' '))
-            .output();
-        results.push((documented, output.unwrap()));
+        let output = ctl(&[format!("127.0.0.1:{first_port}")], command);
+        results.push((documented, output));
     }
     let mut curl_results = run_curl_commands(README, first_port);
     curl_results.extend(run_curl_commands(HTTP_API_PAGE, first_port));
@@ -151,7 +141,7 @@ async fn readme_quick_start_prints_the_documented_output() {
     let ended = playground.wait(time_limit(TIMEOUT)).await.unwrap();
     assert!(ended.success(), "{}", playground.log());
 
-    assert_documented(&with_ports(block("text"), first_port), &welcome);
+    assert_documented(&with_ports(blocks(README, "text")[0], first_port), &welcome);
     assert_eq!(results.len(), 2, "the README shows a put and a get");
     for (documented, output) in results {
         assert!(output.status.success(), "{output:?}");

@@ -5,31 +5,27 @@ use std::cell::Cell;
 use std::fs;
 
 use futures::future::{join, join_all};
-use kvproto::kvrpcpb::{
-    APIVersion, RawDeleteRangeRequest, RawGetRequest, UnsafeDestroyRangeRequest,
-};
+use kvproto::kvrpcpb::{APIVersion, RawDeleteRangeRequest};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_cluster::{PdServer, SmallDisk, TikvServer, allocated_bytes};
+use test_tools::requests;
 
 use crate::catch_up::{CONFIG, kill, three_stores, three_stores_with_last_in};
+use crate::clients::incompressible;
+use crate::corrupt_sst::compact;
 use crate::failures::{commands, ctl, eventually, text};
 use crate::healing::until_consistent;
 use crate::pd_ctl::Admin;
 use crate::router::Router;
-use crate::wire::Wire;
+use crate::servers::until_logged;
+use crate::wire::{Wire, destroy_range};
 
 /// A disk of this size has a reserve of 80 MiB, and counts as full with 40 MiB left.
 const DISK_MIB: u64 = 240;
 
 fn small_disk() -> Option<(SmallDisk, TempDir)> {
     SmallDisk::mount(DISK_MIB).unwrap()
-}
-
-fn incompressible(bytes: usize) -> Vec<u8> {
-    let mut value = vec![0; bytes];
-    rand::fill(&mut value[..]);
-    value
 }
 
 fn router(pd: &PdServer) -> Router {
@@ -65,9 +61,7 @@ async fn destroying_ranges_under_write_load_keeps_the_raft_log() {
                 router.put(b"m1", &incompressible(2 << 20)).await;
             }
 
-            let mut request = UnsafeDestroyRangeRequest::default();
-            request.set_start_key(b"m".to_vec());
-            request.set_end_key(b"n".to_vec());
+            let request = destroy_range(b"m", b"n");
             assert_eq!(wire.call(request).await.get_error(), "");
         }
         is_done.set(true);
@@ -89,8 +83,7 @@ async fn destroying_ranges_under_write_load_keeps_the_raft_log() {
     server.restart().await.unwrap();
     let mut router = Router::new(&server.pd_endpoints()[0], APIVersion::V1);
     for (key, value) in acknowledged {
-        let mut request = RawGetRequest::default();
-        request.set_key(key.to_vec());
+        let request = requests::raw_get(key);
         assert_eq!(router.call(&key, request).await.get_value(), value);
     }
 }
@@ -206,8 +199,7 @@ async fn every_replica_frees_the_space_of_a_deleted_range() {
 
         // A flush would drop the values that share a memtable with their deletion.
         until_consistent(&endpoints[0]).await;
-        let compaction = ctl(&endpoints, "compact");
-        assert!(compaction.status.success(), "{}", text(&compaction));
+        compact(&endpoints);
         eventually("the data on all stores", || {
             all_stores_have(|bytes| bytes >= RANGE_BYTES as u64)
         })
@@ -239,10 +231,7 @@ async fn stuck_replica_is_named_and_replaced_with_only_three_stores() {
     let filler_bytes = ((DISK_MIB - 30) << 20) - allocated_bytes(&data_dir).unwrap();
     let filler = data_dir.join("filler");
     fs::write(&filler, vec![0; filler_bytes as usize]).unwrap();
-    eventually("a full disk", || {
-        servers[2].log().contains("disk almost full")
-    })
-    .await;
+    until_logged(&servers[2], "disk almost full").await;
 
     let command = commands("A replica or a merge is stuck")[0];
     let problem = format!(

@@ -7,10 +7,11 @@
 use futures::future::join_all;
 use kvproto::kvrpcpb::{ChecksumAlgorithm, RawChecksumRequest, RawScanRequest};
 use test_cluster::TikvServer;
+use test_tools::requests;
 use tikv_client::{ColumnFamily, Key, RawClient};
 
 use crate::clients::{self, owned, texts};
-use crate::wire::{self, Wire};
+use crate::wire::Wire;
 
 fn key(text: &str) -> Vec<u8> {
     text.as_bytes().to_vec()
@@ -28,8 +29,7 @@ async fn put_all(client: &RawClient, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn put_get_and_delete() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     assert_eq!(client.get(key("put/k")).await.unwrap(), None);
     client.put(key("put/k"), key("1")).await.unwrap();
     client.put(key("put/k"), key("2")).await.unwrap();
@@ -58,8 +58,7 @@ async fn put_get_and_delete() {
 
 #[tokio::test]
 async fn batches() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     // Several requests: the client splits a batch at 16 KiB.
     let pairs: Vec<(String, String)> = (0..2_000)
         .map(|n| (format!("k{n:04}"), format!("{n:040}")))
@@ -83,24 +82,22 @@ async fn batches() {
 
 #[tokio::test]
 async fn scans_go_in_both_directions() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     let all = [("a", "1"), ("b", "2"), ("c", "3"), ("d", "4"), ("e", "")];
     put_all(&client, &all).await;
 
-    let pairs = |pairs: &[(&str, &str)]| owned(pairs);
     let from_b = client
         .scan("b".to_owned()..String::new(), 100)
         .await
         .unwrap();
-    assert_eq!(texts(from_b), pairs(&all[1..]));
+    assert_eq!(texts(from_b), owned(&all[1..]));
     let middle = client
         .scan("b".to_owned()..="d".to_owned(), 3)
         .await
         .unwrap();
-    assert_eq!(texts(middle), pairs(&all[1..4]));
+    assert_eq!(texts(middle), owned(&all[1..4]));
     let limited = client.scan("a".to_owned()..String::new(), 2).await.unwrap();
-    assert_eq!(texts(limited), pairs(&all[..2]));
+    assert_eq!(texts(limited), owned(&all[..2]));
     let keys = client
         .scan_keys("a".to_owned()..String::new(), 100)
         .await
@@ -111,7 +108,7 @@ async fn scans_go_in_both_directions() {
         .scan_reverse("b".to_owned().."e".to_owned(), 3)
         .await
         .unwrap();
-    assert_eq!(texts(down), pairs(&[("d", "4"), ("c", "3"), ("b", "2")]));
+    assert_eq!(texts(down), owned(&[("d", "4"), ("c", "3"), ("b", "2")]));
     let last = client
         .scan_keys_reverse("a".to_owned()..String::new(), 2)
         .await
@@ -125,7 +122,7 @@ async fn scans_go_in_both_directions() {
     let both = client.batch_scan(ranges.clone(), 10).await.unwrap();
     assert_eq!(
         texts(both),
-        pairs(&[("a", "1"), ("b", "2"), ("d", "4"), ("e", "")])
+        owned(&[("a", "1"), ("b", "2"), ("d", "4"), ("e", "")])
     );
     let first_of_both = client.batch_scan_keys(ranges, 1).await.unwrap();
     assert_eq!(key_texts(first_of_both), ["a", "d"]);
@@ -147,8 +144,7 @@ async fn scans_go_in_both_directions() {
 
 #[tokio::test]
 async fn delete_range_takes_its_start_and_leaves_its_end() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     put_all(&client, &[("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")]).await;
     client
         .delete_range("b".to_owned().."d".to_owned())
@@ -167,8 +163,7 @@ async fn delete_range_takes_its_start_and_leaves_its_end() {
 
 #[tokio::test]
 async fn column_families_are_separate() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     let families = [
         ColumnFamily::Default,
         ColumnFamily::Lock,
@@ -256,8 +251,7 @@ fn number_of(bytes: &[u8]) -> u64 {
 /// swap was sent decides whether it succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swap_sees_plain_writers() {
-    let mut server = TikvServer::start().await.unwrap();
-    let plain = clients::raw(&server).await;
+    let (mut server, plain) = clients::start_raw().await;
     let atomic = plain.with_atomic_for_cas();
     for round in 0..50 {
         let ours = format!("swap {round}").into_bytes();
@@ -280,8 +274,7 @@ async fn a_swap_sees_plain_writers() {
 
 #[tokio::test]
 async fn ttl_is_rejected_in_v1() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     let error = client
         .put_with_ttl(key("ttl/k"), key("v"), 10)
         .await
@@ -301,15 +294,14 @@ async fn ttl_is_rejected_in_v1() {
 
 #[tokio::test]
 async fn checksums() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::raw(&server).await;
+    let (mut server, client) = clients::start_raw().await;
     let pairs = [("a", "1"), ("b", ""), ("cc", "333")];
     put_all(&client, &pairs).await;
     let wire = Wire::connect(&server).await;
     let mut request = RawChecksumRequest::default();
     request.set_algorithm(ChecksumAlgorithm::Crc64_Xor);
-    request.mut_ranges().push(wire::range(b"a", b"b"));
-    request.mut_ranges().push(wire::range(b"b", b""));
+    request.mut_ranges().push(requests::range(b"a", b"b"));
+    request.mut_ranges().push(requests::range(b"b", b""));
     let response = wire.call(request).await;
     assert_eq!(response.get_error(), "");
     assert_eq!(

@@ -4,15 +4,16 @@
 //! In a keyspace every range of the client has an end, and its scan of such a range continues until
 //! it has as many pairs as requested. Scans here therefore request only as many as exist.
 
-use std::path::Path;
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{RawPutRequest, RawScanRequest, UnsafeDestroyRangeRequest};
-use test_cluster::{TikvServer, Wait, get};
+use kvproto::kvrpcpb::{RawScanRequest, UnsafeDestroyRangeRequest};
+use test_cluster::{TikvServer, Wait, allocated_bytes};
+use test_tools::requests;
 use tikv_client::{Key, KvPair, RawClient};
 
-use crate::clients::{self, begin, owned, read, texts, write};
-use crate::wire::{Outcome, Wire};
+use crate::clients::{self, begin, incompressible, owned, read, texts, write};
+use crate::servers::get_json;
+use crate::wire::{Outcome, Wire, destroy_range};
 
 const V1TTL: &str = "[storage]\nenable-ttl = true";
 const V2: &str = "[storage]\napi-version = 2\nenable-ttl = true";
@@ -107,8 +108,7 @@ async fn values_expire(server: &mut TikvServer, client: &RawClient) {
 }
 
 async fn config_says(server: &TikvServer, api_version: u64, enable_ttl: bool) {
-    let page = get(server.status_address(), "/config").await.unwrap();
-    let config: serde_json::Value = serde_json::from_str(&page.body).unwrap();
+    let config = get_json(server.status_address(), "/config").await;
     assert_eq!(config["storage"]["api-version"], api_version);
     assert_eq!(config["storage"]["enable-ttl"], enable_ttl);
 }
@@ -235,42 +235,24 @@ async fn data_of_one_format_is_not_served_in_another() {
     moved.stop().await.unwrap();
 }
 
-fn bytes_of(directory: &Path) -> u64 {
-    test_cluster::allocated_bytes(directory).unwrap()
-}
-
 #[tokio::test]
 async fn a_destroyed_range_takes_no_space() {
     const VALUE: usize = 64 << 10;
     const VALUES: u64 = 400;
     let mut server = TikvServer::builder().one_region().start().await.unwrap();
     let wire = Wire::connect(&server).await;
-    let mut noise = 1_u64;
     for n in 0..VALUES {
-        let value = (0..VALUE).map(|_| {
-            noise = noise
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (noise >> 56) as u8
-        });
-        let mut request = RawPutRequest::default();
-        request.set_key(format!("doomed {n:04}").into_bytes());
-        request.set_value(value.collect());
-        assert_eq!(wire.call(request).await.get_error(), "");
+        let request = requests::raw_put(format!("doomed {n:04}"), incompressible(VALUE));
+        wire.serve(request).await;
     }
     for key in ["a", "z"] {
-        let mut request = RawPutRequest::default();
-        request.set_key(bytes(key));
-        assert_eq!(wire.call(request).await.get_error(), "");
+        wire.serve(requests::raw_put(key, "")).await;
     }
     let data = server.data_dir();
-    let used = bytes_of(&data);
+    let used = allocated_bytes(&data).unwrap();
     assert!(used > VALUES * VALUE as u64, "{used} bytes");
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(bytes("d"));
-    request.set_end_key(bytes("e"));
-    assert_eq!(wire.call(request).await.get_error(), "");
-    let left = bytes_of(&data);
+    wire.serve(destroy_range(b"d", b"e")).await;
+    let left = allocated_bytes(&data).unwrap();
     assert!(left < VALUES * VALUE as u64 / 10, "{left} of {used} bytes");
 
     let mut request = RawScanRequest::default();

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use grpcio::{CallOption, MetadataBuilder, RpcStatusCode};
 use kvproto::kvrpcpb::{
-    BroadcastTxnStatusRequest, BufferBatchGetRequest, Context, FlushRequest, GetRequest,
-    GetResponse, RawGetRequest, StoreSafeTSRequest, TxnHeartBeatRequest,
+    BroadcastTxnStatusRequest, BufferBatchGetRequest, Context, FlushRequest, GetResponse,
+    RawGetRequest, StoreSafeTSRequest,
 };
 use kvproto::tikvpb::TikvClient;
 use serde_json::Value;
 use test_cluster::Cluster;
+use test_tools::requests::{self, put};
 use test_tools::tier::time_limit;
 
 use crate::clients;
 use crate::pd_ctl::Admin;
-use crate::wire::{Wire, channel, put};
+use crate::wire::{Wire, channel};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,20 +30,17 @@ struct Replica {
 
 impl Replica {
     async fn get(&self, ts: u64, set_kind: fn(&mut Context, bool)) -> GetResponse {
-        let mut request = GetRequest::default();
+        let mut request = requests::get("key", ts);
         request.set_context(self.ctx.clone());
         set_kind(request.mut_context(), true);
-        request.set_key(b"key".to_vec());
-        request.set_version(ts);
         let response = self.client.kv_get_async_opt(&request, options(None));
         response.unwrap().await.unwrap()
     }
 
     fn raw_get(&self) -> RawGetRequest {
-        let mut request = RawGetRequest::default();
+        let mut request = requests::raw_get("plain");
         request.set_context(self.ctx.clone());
         request.mut_context().set_replica_read(true);
-        request.set_key(b"plain".to_vec());
         request
     }
 }
@@ -60,7 +58,7 @@ fn options(forward_to: Option<&str>) -> CallOption {
 /// Starts a cluster whose first region stays with its leader. Returns the leader's replica first.
 async fn start() -> (Cluster, Admin, Vec<Replica>) {
     let cluster = Cluster::start().await.unwrap();
-    let admin = Admin::http_only(cluster.pd_endpoints()[0].parse().unwrap());
+    let admin = Admin::http_only(cluster.pd());
     admin
         .send(r#"POST v1/config {"leader-schedule-limit":0}"#)
         .await;
@@ -241,9 +239,7 @@ async fn pipelined_transaction_reads_on_followers_and_lets_the_safe_timestamp_pa
     assert_eq!(value, Some(&b"flushed"[..]), "{response:?}");
 
     let heartbeat_ts = clients::timestamp(&client).await;
-    let mut heartbeat = TxnHeartBeatRequest::default();
-    heartbeat.set_primary_lock(b"key".to_vec());
-    heartbeat.set_start_version(start_ts);
+    let mut heartbeat = requests::heartbeat("key", start_ts, 0);
     heartbeat.set_min_commit_ts(heartbeat_ts + 1);
     wire.call(heartbeat).await;
     until_resolved(&admin, heartbeat_ts).await;

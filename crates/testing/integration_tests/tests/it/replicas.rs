@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvproto::metapb::{PeerRole, Region};
 use kvproto::pdpb::{GetAllStoresRequest, GetMembersRequest, PdClient, ScanRegionsRequest};
-use test_cluster::Wait;
+use test_cluster::{TikvServer, Wait};
 
 use crate::wire::pd_client_at;
 
@@ -66,6 +66,20 @@ pub(crate) async fn until(
         wait.pause(format!("{what}: {found} regions, {missing:?}"))
             .await;
     }
+}
+
+/// Waits until each region of a new cluster has three voters.
+pub(crate) async fn until_replicated(endpoint: &str) {
+    let goal = ("three replicas", FIRST_REGIONS);
+    until(endpoint, goal, |region, _| voters(region) == 3).await;
+}
+
+/// Waits until each region of a new cluster has a leader, and `server` has none of them.
+pub(crate) async fn until_others_lead(server: &TikvServer, endpoint: &str) {
+    let address = server.client_address().to_string();
+    let is_other = |_: &Region, leader: &str| !leader.is_empty() && leader != address;
+
+    until(endpoint, ("other leaders", FIRST_REGIONS), is_other).await;
 }
 
 /// Returns the number of voters.

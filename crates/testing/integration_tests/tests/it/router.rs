@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use grpcio::{CallOption, ChannelBuilder, Client, EnvBuilder, Environment, MethodType};
-use kvproto::kvrpcpb::{APIVersion, Context, RawPutRequest};
+use kvproto::kvrpcpb::{APIVersion, Context};
 use kvproto::metapb::Region;
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, GetStoreRequest, PdClient};
 use protobuf::Message as _;
 use test_cluster::Wait;
 use test_support::bytes_rpc;
+use test_tools::requests;
 
 use crate::wire::{Outcome, Rpc, pd_client_at};
 
@@ -70,9 +71,7 @@ impl Router {
 
     /// Writes a raw value.
     pub(crate) async fn put(&mut self, key: &[u8], value: &[u8]) {
-        let mut request = RawPutRequest::default();
-        request.set_key(key.into());
-        request.set_value(value.into());
+        let request = requests::raw_put(key, value);
         assert_eq!(self.call(key, request).await.get_error(), "");
     }
 

@@ -11,7 +11,7 @@ use client::{Client, Config, Error, ReadFrom, Scan, TransactionOptions, Ttl};
 use futures::TryStreamExt as _;
 use futures::future::{join, try_join_all};
 use serde_json::json;
-use test_cluster::{Cluster, TikvServer, free_address, get, request, until};
+use test_cluster::{Cluster, TikvServer, free_address, get, pd_api, until};
 use tokio::time::interval;
 
 use crate::router::encode;
@@ -24,11 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Splits the regions at transactional keys.
 pub(crate) async fn split_at(pd: &str, keys: &[&str]) {
     let keys = keys.iter().map(|key| hex::encode(encode(key.as_bytes())));
-    let body = json!({ "split_keys": keys.collect::<Vec<_>>() }).to_string();
+    let body = json!({ "split_keys": keys.collect::<Vec<_>>() });
 
-    let path = "/pd/api/v1/regions/split";
-    let response = request(pd.parse().unwrap(), "POST", path, &[], body.as_bytes()).await;
-    assert_eq!(response.unwrap().status, 200);
+    let response = pd_api::post(pd.parse().unwrap(), "regions/split", &body).await;
+    response.unwrap();
 }
 
 async fn increment(client: &Client, keys: [&str; 2]) -> client::Result<()> {

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Environment, RpcStatusCode};
-use kvproto::kvrpcpb;
 use kvproto::tikvpb::TikvClient;
 use tempfile::TempDir;
 use test_cluster::{PdServer, TikvServer, Trust, Wait, binaries, get, request};
+use test_tools::requests;
 use test_tools::tier::time_limit;
 use tikv_client::{Config, RawClient, TransactionClient};
 use tokio::sync::mpsc;
@@ -23,27 +23,14 @@ use tokio::task::JoinSet;
 use crate::clients;
 use crate::failures::{eventually, text};
 use crate::first_program::fragments::connect_with_tls;
+use crate::pages::{block_with, blocks};
 
 const PAGE: &str = include_str!("../../../../../docs/operate/security.md");
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the page's fenced blocks of one language, in order.
-fn blocks(language: &str) -> Vec<String> {
-    let fence = format!("```{language}\n");
-    let blocks = PAGE.split(&fence).skip(1);
-    blocks
-        .map(|rest| rest.split("```").next().unwrap().to_owned())
-        .collect()
-}
-
 /// Returns the only shell block that contains `words`.
-fn block(words: &str) -> String {
-    let found: Vec<_> = blocks("sh")
-        .into_iter()
-        .filter(|block| block.contains(words))
-        .collect();
-    assert_eq!(found.len(), 1, "blocks with {words:?}");
-    found[0].clone()
+fn block(words: &str) -> &'static str {
+    block_with(PAGE, "sh", words)
 }
 
 /// A directory with the certificates that the page's commands create.
@@ -61,7 +48,7 @@ impl Site {
         let site = Site {
             dir: TempDir::with_prefix("tikv-tls-").unwrap(),
         };
-        site.run(&block("cert create-ca"));
+        site.run(block("cert create-ca"));
         Some(site)
     }
 
@@ -84,19 +71,14 @@ impl Site {
     }
 
     fn run(&self, script: &str) -> String {
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = self.output(script);
-        let said = String::from_utf8_lossy(&stderr);
-        assert!(status.success(), "{script}\n{said}");
-        String::from_utf8(stdout).unwrap()
+        let output = self.output(script);
+        assert!(output.status.success(), "{script}\n{}", text(&output));
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Returns the page's configuration with absolute paths.
     fn config(&self) -> String {
-        let [config] = &blocks("toml")[..] else {
+        let [config] = blocks(PAGE, "toml")[..] else {
             panic!("one configuration on the page");
         };
         let certs = format!("\"{}/", self.dir.path().join("certs").display());
@@ -152,7 +134,7 @@ async fn the_documented_commands_work() {
         ("/pd/api/v1/version", "version"),
         ("tikv-ctl --ca-path", "127.0.0.1"),
     ] {
-        let script = with_addresses(&block(words), &server);
+        let script = with_addresses(block(words), &server);
         let said = tokio::task::block_in_place(|| site.run(&script));
         assert!(said.contains(expected), "{script}\n{said}");
     }
@@ -178,7 +160,7 @@ async fn the_documented_commands_work() {
     let anonymous = site.anonymous();
     let status = server.status_address();
     let before = anonymous.shown_by(status).await.unwrap();
-    site.run(&block("--renew"));
+    site.run(block("--renew"));
     assert_ne!(anonymous.shown_by(status).await.unwrap(), before);
     raw.put("raw".to_owned(), "3".to_owned()).await.unwrap();
     server.stop().await.unwrap();
@@ -240,8 +222,7 @@ fn raw_get(server: SocketAddr, files: Option<[Vec<u8>; 3]>) -> Result<(), RpcSta
         }
     };
     let client = TikvClient::new(builder.connect(&server.to_string()));
-    let mut request = kvrpcpb::RawGetRequest::default();
-    request.set_key(b"k".to_vec());
+    let request = requests::raw_get("k");
     match client.raw_get_opt(&request, CallOption::default().timeout(time_limit(TIMEOUT))) {
         Ok(_) => Ok(()),
         Err(grpcio::Error::RpcFailure(status) | grpcio::Error::RpcFinished(Some(status))) => {
@@ -367,13 +348,13 @@ async fn version_1_client_certificate_is_accepted_at_every_port() {
             ("20180/config", "\"redact-info-log\""),
             ("/pd/api/v1/version", "version"),
         ] {
-            let script = with_addresses(&block(words), &server);
+            let script = with_addresses(block(words), &server);
             let script = script.replace("curl ", &format!("curl {version} "));
             let output = tokio::task::block_in_place(|| site.run(&script));
             assert!(output.contains(expected), "{script}\n{output}");
         }
     }
-    let script = with_addresses(&block("tikv-ctl --ca-path"), &server);
+    let script = with_addresses(block("tikv-ctl --ca-path"), &server);
     assert!(tokio::task::block_in_place(|| site.run(&script)).contains("127.0.0.1"));
     // `tikv-client` connects to PD and then to the store.
     let raw = RawClient::new_with_config(server.pd_endpoints(), site.client()).await;
@@ -428,7 +409,7 @@ async fn rotation_under_load_fails_no_request() {
     let rotate = block("--renew");
     for _ in 0..ROUNDS {
         let before = anonymous.shown_by(server.status_address()).await.unwrap();
-        tokio::task::block_in_place(|| site.run(&rotate));
+        tokio::task::block_in_place(|| site.run(rotate));
         let after = anonymous.shown_by(server.status_address()).await.unwrap();
         assert_ne!(after, before);
         serve().await;
@@ -495,7 +476,7 @@ async fn pd_follower_forwards_http_requests() {
     let leader = site.start().await;
     let builder = TikvServer::builder().config(&site.config()).join(&leader);
     let follower = builder.trust(site.anonymous()).start().await.unwrap();
-    let address = follower.pd_endpoints()[0].parse().unwrap();
+    let address = follower.pd_address();
     let client = site.certified();
 
     let path = "/pd/api/v1/config/replicate";
@@ -519,10 +500,10 @@ async fn health_check_reports_a_certificate_until_it_is_renewed() {
         .config("[raftstore]\npd-store-heartbeat-tick-interval = '200ms'");
     let server = builder.trust(site.anonymous()).start().await.unwrap();
 
-    let status = with_addresses(&block("tikv-ctl --ca-path"), &server).replace(" store", " status");
+    let status = with_addresses(block("tikv-ctl --ca-path"), &server).replace(" store", " status");
     let is_reported = || text(&site.output(&status)).contains("expires within 24 h");
     eventually("a report", is_reported).await;
 
-    site.run(&renewal);
+    site.run(renewal);
     eventually("no report", || !is_reported()).await;
 }

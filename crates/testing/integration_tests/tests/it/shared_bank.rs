@@ -8,10 +8,12 @@ use std::time::Duration;
 use client::{Client, Scan};
 use futures::TryStreamExt as _;
 use integration_tests::go;
-use kvproto::kvrpcpb::{APIVersion, ScanLockRequest};
+use kvproto::kvrpcpb::APIVersion;
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, Wait, binaries, request};
+use test_cluster::{Cluster, Process, Wait, binaries};
+use test_tools::requests;
 
+use crate::pd_ctl::Admin;
 use crate::router::Router;
 use crate::rust_client::split_at;
 
@@ -68,9 +70,8 @@ async fn has_locks(router: &mut Router) -> bool {
     for account in 0..ACCOUNTS {
         let key = format!("account/{account}").into_bytes();
 
-        let mut request = ScanLockRequest::default();
+        let mut request = requests::scan_lock(u64::MAX);
         request.set_start_key(key.clone());
-        request.set_max_version(u64::MAX);
         request.set_limit(1);
 
         if !router.call(&key, request).await.get_locks().is_empty() {
@@ -132,15 +133,8 @@ async fn total_survives_killed_tellers_and_new_pd_leaders() {
         let mut other_process = tellers[1 - victim].start(&endpoints, &log("other")).await;
         assert_eq!(total(&auditor).await, ACCOUNTS * OPENING_BALANCE);
 
-        let resigned = request(
-            first_pd.parse().unwrap(),
-            "POST",
-            "/pd/api/v1/leader/resign",
-            &[],
-            b"",
-        );
-        let resigned = resigned.await.unwrap();
-        assert_eq!(resigned.status, 200, "{}", resigned.body);
+        let admin = Admin::http_only(cluster.pd());
+        admin.http("POST v1/leader/resign").await.unwrap();
         assert_eq!(total(&auditor).await, ACCOUNTS * OPENING_BALANCE);
 
         // Once the victim commits alone, the locks that remain are almost certainly its own.

@@ -5,13 +5,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::json;
 use tempfile::TempDir;
-use test_cluster::{TikvServer, request};
+use test_cluster::TikvServer;
 use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::clients;
+use crate::servers::{set_config, start_one_region};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,23 +23,10 @@ fn slow_lines(text: &str) -> Vec<&str> {
         .collect()
 }
 
-async fn change(server: &TikvServer, body: &str) {
-    let address = server.status_address();
-    let response = request(address, "POST", "/config", &[], body.as_bytes())
-        .await
-        .unwrap();
-    assert_eq!(response.status, 200, "{}", response.body);
-}
-
 #[tokio::test]
 async fn a_slow_request_leaves_a_line_with_its_stages() {
     let config = "slow-log-threshold = \"0s\"\nlog.level = \"error\"\n";
-    let mut server = TikvServer::builder()
-        .one_region()
-        .config(config)
-        .start()
-        .await
-        .unwrap();
+    let mut server = start_one_region(config).await;
     let raw = clients::raw(&server).await;
     raw.put("secret key".to_owned(), "v".to_owned())
         .await
@@ -60,12 +49,12 @@ async fn a_slow_request_leaves_a_line_with_its_stages() {
     }
 
     // Keys are redacted and the slow log is turned off by online config changes.
-    change(&server, "{\"security.redact-info-log\": true}").await;
+    set_config(&server, json!({ "security.redact-info-log": true })).await;
     raw.put("hidden".to_owned(), "v".to_owned()).await.unwrap();
     let log = server.log();
     assert!(slow_lines(&log).iter().any(|line| line.contains("[key=?]")));
     assert!(!log.contains("68696464656E"), "{log}");
-    change(&server, "{\"slow-log-threshold\": \"1h\"}").await;
+    set_config(&server, json!({ "slow-log-threshold": "1h" })).await;
     let before = slow_lines(&server.log()).len();
     raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
     assert_eq!(slow_lines(&server.log()).len(), before);

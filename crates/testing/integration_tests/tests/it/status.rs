@@ -3,11 +3,9 @@
 
 use std::io::Read as _;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
-use grpcio::{ChannelBuilder, EnvBuilder};
 use kvproto::etcdserverpb::{LeaseClient, LeaseGrantRequest};
 use protobuf::CodedInputStream;
 use protobuf::wire_format::WireType;
@@ -18,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use crate::clients;
+use crate::servers::{get_json, set_config};
+use crate::wire::channel;
 
 /// A head must arrive within five seconds.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,12 +26,6 @@ async fn post(address: SocketAddr, path: &str, body: &str) -> Response {
     request(address, "POST", path, &[], body.as_bytes())
         .await
         .unwrap()
-}
-
-async fn config(address: SocketAddr, path: &str) -> Value {
-    let response = get(address, path).await.unwrap();
-    assert_eq!(response.status, 200, "{}", response.body);
-    serde_json::from_str(&response.body).unwrap()
 }
 
 /// Returns the value under a dotted key.
@@ -46,12 +40,8 @@ async fn sizes_and_limits_change_for_the_requests_that_follow() {
         .start()
         .await
         .unwrap();
-    let address = server.status_address();
     let raw = clients::raw(&server).await;
-    let change = async |body: Value| {
-        let response = post(address, "/config", &body.to_string()).await;
-        assert_eq!(response.status, 200, "{}", response.body);
-    };
+    let change = |settings| set_config(&server, settings);
     let scan = || raw.scan("k".to_owned().., 1);
     let put = |bytes: usize| raw.put("k".to_owned(), vec![b'v'; bytes]);
 
@@ -69,9 +59,7 @@ async fn sizes_and_limits_change_for_the_requests_that_follow() {
     change(json!({"storage.max-key-size": "16B"})).await;
     raw.put("k".repeat(17), "v").await.unwrap_err();
 
-    let env = Arc::new(EnvBuilder::new().cq_count(1).build());
-    let pd = ChannelBuilder::new(env).connect(&server.pd_endpoints()[0]);
-    let leases = LeaseClient::new(pd);
+    let leases = LeaseClient::new(channel(&server.pd_endpoints()[0]));
     let mut grant = LeaseGrantRequest::default();
     grant.set_TTL(600);
     change(json!({"pd.embedded.etcd.max-leases": 16})).await;
@@ -114,9 +102,8 @@ async fn changes_take_effect_and_outlive_the_process() {
         ("storage.memory-quota", "64MiB"),
         ("storage.scheduler-pending-write-threshold", "16MiB"),
     ] {
-        let response = post(address, "/config", &json!({ key: new }).to_string()).await;
-        assert_eq!(response.status, 200, "{key}: {}", response.body);
-        let config = config(address, "/config").await;
+        set_config(&server, json!({ key: new })).await;
+        let config = get_json(address, "/config").await;
         // A number may be given as text; it is one all the same.
         let seen = match value(&config, key) {
             Value::String(text) => text.clone(),
@@ -138,7 +125,7 @@ async fn changes_take_effect_and_outlive_the_process() {
         let response = request(address, "PUT", "/log-level", &[], body.as_bytes()).await;
         let response = response.unwrap();
         assert_eq!(response.status, 200, "{}", response.body);
-        let seen = config(address, "/config").await;
+        let seen = get_json(address, "/config").await;
         assert_eq!(value(&seen, "log.level"), level);
     }
     let response = post(
@@ -157,7 +144,7 @@ async fn changes_take_effect_and_outlive_the_process() {
     assert!(file.contains("slow-log-threshold = \"5s\""), "{file}");
     server.stop().await.unwrap();
     server.restart().await.unwrap();
-    let again = config(server.status_address(), "/config").await;
+    let again = get_json(server.status_address(), "/config").await;
     assert_eq!(value(&again, "storage.block-cache.capacity"), "64MiB");
     server.stop().await.unwrap();
 }
@@ -186,7 +173,7 @@ async fn change_that_cannot_be_persisted_names_the_alternative() {
 async fn an_invalid_change_reports_all_problems_and_changes_nothing() {
     let mut server = TikvServer::start().await.unwrap();
     let address = server.status_address();
-    let before = config(address, "/config").await;
+    let before = get_json(address, "/config").await;
     let wrong = json!({
         "log.level": "debug",
         "log.levle": "debug",
@@ -211,9 +198,9 @@ async fn an_invalid_change_reports_all_problems_and_changes_nothing() {
             "{key} in {output}"
         );
     }
-    assert_eq!(config(address, "/config").await, before);
+    assert_eq!(get_json(address, "/config").await, before);
     // What is derived can be asked for.
-    let full = config(address, "/config?full=true").await;
+    let full = get_json(address, "/config?full=true").await;
     assert_eq!(value(&before, "server.grpc-concurrency"), 0);
     assert_ne!(value(&full, "server.grpc-concurrency"), 0);
     server.stop().await.unwrap();

@@ -8,7 +8,8 @@ use test_cluster::{Process, Wait, binaries, free_address};
 use tikv_client::RawClient;
 
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::pages::blocks;
+use crate::replicas::until_replicated;
 use crate::wire::pd_client_at;
 
 const PAGE: &str = include_str!("../../../../../docs/start/running.md");
@@ -34,8 +35,7 @@ const FLAGS: [&str; 4] = ["--pd-addr", "--pd-peer-addr", "--addr", "--status-add
 
 /// Returns the commands of the block that starts the servers.
 fn commands() -> Vec<&'static str> {
-    let blocks = PAGE.split("```sh\n").skip(1);
-    let mut blocks = blocks.map(|rest| rest.split("```").next().unwrap());
+    let mut blocks = blocks(PAGE, "sh").into_iter();
     let block = blocks.find(|block| block.contains("--join")).unwrap();
     block.lines().collect()
 }
@@ -79,8 +79,7 @@ async fn documented_commands_start_a_three_server_cluster() {
         }
         wait.pause("the cluster is not available").await;
     };
-    let replicated = ("three replicas", FIRST_REGIONS);
-    until(endpoint, replicated, |region, _| voters(region) == 3).await;
+    until_replicated(endpoint).await;
     let value = client.get("k".to_owned()).await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
     // Every PD member lists the same members. A server may hold replicas before it has joined PD.

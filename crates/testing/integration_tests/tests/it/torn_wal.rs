@@ -3,13 +3,13 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
 
-use kvproto::kvrpcpb::{APIVersion, RawGetRequest};
+use kvproto::kvrpcpb::APIVersion;
 use test_case::test_case;
-use test_cluster::{PdServer, TikvServer};
+use test_tools::requests;
 
 use crate::router::Router;
+use crate::servers::{data_files, start_pd_of_one_region, start_store};
 
 const PAGE_BYTES: usize = 4096;
 const WRITES: usize = 120;
@@ -22,24 +22,14 @@ fn value(number: usize) -> Vec<u8> {
     key(number).repeat(90)
 }
 
-fn newest_wal(server: &TikvServer) -> PathBuf {
-    let files = fs::read_dir(server.data_dir().join("db")).unwrap();
-    let files = files.map(|entry| entry.unwrap().path());
-    let wals = files.filter(|path| path.extension() == Some("log".as_ref()));
-    wals.max().unwrap()
-}
-
 #[test_case(0x00; "a page of zeros")]
 #[test_case(0xa5; "a page of old data")]
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_with(byte: u8) {
     // A split would sync the WAL.
-    let one_region = vec!["--separate-keyspaces=false".to_owned()];
-    let pd = PdServer::start_with(one_region).await.unwrap();
-    let endpoint = pd.address().to_string();
-    let builder = TikvServer::builder().pd_endpoints(endpoint.clone());
-    let mut server = builder.start().await.unwrap();
-    let mut router = Router::new(&endpoint, APIVersion::V1);
+    let pd = start_pd_of_one_region().await;
+    let mut server = start_store(&pd, "").await;
+    let mut router = Router::new(&pd.address().to_string(), APIVersion::V1);
     // The first tick and Raft log GC sync the WAL. Repeat the writes if either came between them.
     let synced = server.data_dir().join("db/LIVE-LOG");
     loop {
@@ -54,7 +44,8 @@ async fn no_acknowledged_write_is_lost_with(byte: u8) {
         server.restart().await.unwrap();
     }
 
-    let (wal, middle) = (newest_wal(&server), key(WRITES / 2));
+    let wal = data_files(&server, "db", "log").into_iter().max().unwrap();
+    let middle = key(WRITES / 2);
     let bytes = fs::read(&wal).unwrap();
     let offset = bytes.windows(middle.len()).rposition(|it| it == middle);
     let page = offset.expect("the write is not in the WAL") / PAGE_BYTES * PAGE_BYTES;
@@ -63,8 +54,7 @@ async fn no_acknowledged_write_is_lost_with(byte: u8) {
 
     server.restart().await.unwrap();
     for number in 0..WRITES {
-        let mut request = RawGetRequest::default();
-        request.set_key(key(number));
+        let request = requests::raw_get(key(number));
         let response = router.call(&key(number), request).await;
         assert!(
             response.get_value() == value(number),

@@ -1,21 +1,18 @@
 //! Optimistic transactions through `tikv-client`.
 
 use futures::future::join_all;
-use test_cluster::TikvServer;
 use tikv_client::{
     Error, Key, KvPair, Timestamp, TimestampExt, TransactionClient, TransactionOptions,
 };
 
-use crate::clients::{self, begin, optimistic, read, timestamp, write};
+use crate::clients::{self, begin, delete, optimistic, put, read, timestamp, write, write_all};
 
 fn text(bytes: impl Into<Vec<u8>>) -> String {
     String::from_utf8(bytes.into()).unwrap()
 }
 
 fn texts(pairs: impl Iterator<Item = KvPair>) -> Vec<(String, String)> {
-    pairs
-        .map(|KvPair(key, value)| (text(key), text(value)))
-        .collect()
+    clients::texts(pairs.collect())
 }
 
 fn keys(keys: impl Iterator<Item = Key>) -> Vec<String> {
@@ -24,19 +21,12 @@ fn keys(keys: impl Iterator<Item = Key>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_commit_is_visible_to_later_transactions() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     let mut early = begin(&client).await;
 
     let mut writer = begin(&client).await;
-    writer
-        .put("visible/a".to_owned(), "1".to_owned())
-        .await
-        .unwrap();
-    writer
-        .put("visible/b".to_owned(), "2".to_owned())
-        .await
-        .unwrap();
+    put(&mut writer, "visible/a", "1").await;
+    put(&mut writer, "visible/b", "2").await;
     assert_eq!(
         writer.get("visible/a".to_owned()).await.unwrap(),
         Some(b"1".to_vec())
@@ -50,26 +40,19 @@ async fn a_commit_is_visible_to_later_transactions() {
     assert_eq!(early.get("visible/a".to_owned()).await.unwrap(), None);
     early.rollback().await.unwrap();
 
-    let mut deleter = begin(&client).await;
-    deleter.delete("visible/a".to_owned()).await.unwrap();
-    deleter.commit().await.unwrap();
+    delete(&client, "visible/a").await;
     assert_eq!(read(&client, "visible/a").await, None);
     server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_rollback_leaves_nothing() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     let mut transaction = begin(&client).await;
-    transaction
-        .put("a".to_owned(), "1".to_owned())
-        .await
-        .unwrap();
+    put(&mut transaction, "a", "1").await;
     transaction.rollback().await.unwrap();
     assert_eq!(read(&client, "a").await, None);
-    let now = client.current_timestamp().await.unwrap();
-    assert!(client.scan_locks(&now, .., 10).await.unwrap().is_empty());
+    assert!(clients::locked_keys(&client).await.is_empty());
     assert!(matches!(
         transaction.commit().await,
         Err(Error::OperationAfterCommitError)
@@ -79,21 +62,14 @@ async fn a_rollback_leaves_nothing() {
 
 #[tokio::test]
 async fn the_second_writer_of_a_key_gets_a_conflict() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("conflict/k", "0")]).await;
     let mut first = begin(&client).await;
     let mut second = begin(&client).await;
     for (transaction, value) in [(&mut first, "1"), (&mut second, "2")] {
         transaction.get("conflict/k".to_owned()).await.unwrap();
-        transaction
-            .put("conflict/k".to_owned(), value.to_owned())
-            .await
-            .unwrap();
-        transaction
-            .put(format!("of {value}"), String::new())
-            .await
-            .unwrap();
+        put(transaction, "conflict/k", value).await;
+        put(transaction, &format!("of {value}"), "").await;
     }
     let committed = first.commit().await.unwrap().unwrap().version();
     let error = second.commit().await.unwrap_err();
@@ -127,16 +103,13 @@ fn conflict_in(error: &Error) -> Option<(u64, u64, u64)> {
 
 #[tokio::test]
 async fn every_snapshot_keeps_its_state() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     let mut moments = vec![timestamp(&client).await];
     for version in 0..10 {
         write(&client, &[("k", &version.to_string()), ("other", "x")]).await;
         moments.push(timestamp(&client).await);
     }
-    let mut deleter = begin(&client).await;
-    deleter.delete("k".to_owned()).await.unwrap();
-    deleter.commit().await.unwrap();
+    delete(&client, "k").await;
 
     for (version, moment) in moments.iter().enumerate() {
         let mut snapshot = client.snapshot(Timestamp::from_version(*moment), optimistic());
@@ -156,17 +129,9 @@ async fn every_snapshot_keeps_its_state() {
 
 #[tokio::test]
 async fn scans_go_in_both_directions_and_see_buffered_writes() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
-    let names: Vec<String> = (0..300).map(|n| format!("k{n:03}")).collect();
-    let mut writer = begin(&client).await;
-    for name in &names {
-        writer
-            .put(name.clone(), format!("value of {name}"))
-            .await
-            .unwrap();
-    }
-    writer.commit().await.unwrap();
+    let (mut server, client) = clients::start_transactional().await;
+    let pairs = (0..300).map(|n| (format!("k{n:03}"), format!("value of k{n:03}")));
+    write_all(&client, pairs).await;
 
     let mut reader = begin(&client).await;
     let range = || "k010".to_owned().."k290".to_owned();
@@ -187,10 +152,7 @@ async fn scans_go_in_both_directions_and_see_buffered_writes() {
     );
     assert_eq!(reader.scan("x".to_owned().., 10).await.unwrap().count(), 0);
 
-    reader
-        .put("k1005".to_owned(), "new".to_owned())
-        .await
-        .unwrap();
+    put(&mut reader, "k1005", "new").await;
     reader.delete("k101".to_owned()).await.unwrap();
     let merged = keys(reader.scan_keys("k100".to_owned().., 3).await.unwrap());
     assert_eq!(merged, ["k100", "k1005", "k102"]);
@@ -200,8 +162,7 @@ async fn scans_go_in_both_directions_and_see_buffered_writes() {
 
 #[tokio::test]
 async fn batch_get_returns_what_exists() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     // Longer than what a lock or write record holds itself.
     let long = "x".repeat(1_000);
     write(
@@ -209,9 +170,7 @@ async fn batch_get_returns_what_exists() {
         &[("batch/a", "1"), ("batch/b", &long), ("batch/c", "")],
     )
     .await;
-    let mut deleter = begin(&client).await;
-    deleter.delete("batch/c".to_owned()).await.unwrap();
-    deleter.commit().await.unwrap();
+    delete(&client, "batch/c").await;
     let mut reader = begin(&client).await;
     let requested_keys = ["batch/a", "batch/b", "batch/c", "batch/d"].map(str::to_owned);
     let mut found = texts(reader.batch_get(requested_keys).await.unwrap());
@@ -229,8 +188,7 @@ async fn batch_get_returns_what_exists() {
 
 #[tokio::test]
 async fn insert_rejects_a_key_that_exists() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     let insert = async |key: &str| {
         let mut transaction = begin(&client).await;
         transaction
@@ -246,9 +204,7 @@ async fn insert_rejects_a_key_that_exists() {
     insert("insert/k").await.unwrap();
     let error = insert("insert/k").await.unwrap_err();
     assert!(format!("{error:?}").contains("AlreadyExist"), "{error:?}");
-    let mut deleter = begin(&client).await;
-    deleter.delete("insert/k".to_owned()).await.unwrap();
-    deleter.commit().await.unwrap();
+    delete(&client, "insert/k").await;
     insert("insert/k").await.unwrap();
     assert_eq!(read(&client, "insert/k").await.as_deref(), Some("inserted"));
     server.stop().await.unwrap();
@@ -256,17 +212,10 @@ async fn insert_rejects_a_key_that_exists() {
 
 #[tokio::test]
 async fn a_large_transaction_commits_completely() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     // About 2 MiB: some hundred prewrite and commit requests.
-    let mut writer = begin(&client).await;
-    for n in 0..2_000 {
-        writer
-            .put(format!("k{n:04}"), format!("{n:01000}"))
-            .await
-            .unwrap();
-    }
-    writer.commit().await.unwrap();
+    let pairs = (0..2_000).map(|n| (format!("k{n:04}"), format!("{n:01000}")));
+    write_all(&client, pairs).await;
     let mut reader = begin(&client).await;
     let found = texts(
         reader
@@ -287,8 +236,7 @@ async fn a_large_transaction_commits_completely() {
 async fn no_update_is_lost_among_many() {
     const CLIENTS: usize = 4;
     const UPDATES: usize = 15;
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("n", "0"), ("m", "0")]).await;
     join_all((0..CLIENTS).map(|_| raise_both(&client, UPDATES))).await;
     let expected = (CLIENTS * UPDATES).to_string();
@@ -320,8 +268,7 @@ async fn raise_both(client: &TransactionClient, times: usize) {
 
 #[tokio::test]
 async fn gc_moves_the_safe_point_forward_only() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     write(&client, &[("k", "1")]).await;
     let earlier = client.current_timestamp().await.unwrap();
     let later = client.current_timestamp().await.unwrap();
@@ -342,17 +289,13 @@ fn server_commits() -> [TransactionOptions; 3] {
 
 #[tokio::test]
 async fn async_and_one_pc_commits_are_visible_to_later_transactions() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     for (round, options) in server_commits().into_iter().enumerate() {
         let value = round.to_string();
         let mut early = begin(&client).await;
         let mut writer = client.begin_with_options(options.clone()).await.unwrap();
         for n in 0..40 {
-            writer
-                .put(format!("async/k{n}"), value.clone())
-                .await
-                .unwrap();
+            put(&mut writer, &format!("async/k{n}"), &value).await;
         }
         // A read above the start of the writer: the commit has to land above it.
         let mut between = begin(&client).await;
@@ -378,8 +321,7 @@ async fn async_and_one_pc_commits_are_visible_to_later_transactions() {
 
 #[tokio::test]
 async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
+    let (mut server, client) = clients::start_transactional().await;
     for options in server_commits() {
         let mut first = client.begin_with_options(options.clone()).await.unwrap();
         let mut second = client.begin_with_options(options.clone()).await.unwrap();
@@ -387,10 +329,7 @@ async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
             // Without its read the second could come after the first: the server may choose any
             // timestamp that no read has passed.
             writer.get("1pc/k".to_owned()).await.unwrap();
-            writer
-                .put("1pc/k".to_owned(), "v".to_owned())
-                .await
-                .unwrap();
+            put(writer, "1pc/k", "v").await;
         }
         let commit_ts = first.commit().await.unwrap().unwrap();
         let error = second.commit().await.unwrap_err();

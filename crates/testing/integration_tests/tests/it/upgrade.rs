@@ -10,7 +10,7 @@ use test_cluster::{Cluster, TikvServer, binaries};
 
 use crate::failover::restart_each_under_load;
 use crate::healing::until_consistent;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::until_replicated;
 
 /// The program of some servers, as a package installs it.
 pub(crate) struct Installation(TempDir);
@@ -32,9 +32,7 @@ impl Installation {
         let builder = || TikvServer::builder().installed(self.program());
         let cluster = Cluster::start_from(builder).await.unwrap();
 
-        let endpoint = cluster.pd_endpoints().remove(0);
-        let three = ("three replicas", FIRST_REGIONS);
-        until(&endpoint, three, |region, _| voters(region) == 3).await;
+        until_replicated(&cluster.pd().to_string()).await;
         cluster
     }
 

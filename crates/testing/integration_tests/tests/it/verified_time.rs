@@ -1,16 +1,15 @@
 //! Timestamps that PD has not allocated: they affect only their sender.
 
 use client::{Client, TimeStamp};
-use kvproto::kvrpcpb::{
-    CheckTxnStatusRequest, CommitRequest, GetRequest, PrewriteRequest, ResolveLockRequest,
-};
 use serde_json::Value;
 use test_case::test_case;
 use test_cluster::{PdServer, TikvServer};
+use test_tools::requests;
 
 use crate::change_feed::{API_V2, commit, connect, connect_to_keyspace};
 use crate::failures::{ctl, text};
-use crate::wire::{Wire, put};
+use crate::servers::{start_one_region, start_store};
+use crate::wire::Wire;
 
 /// A store asks a PD in another process, and looks into its own.
 enum Pd {
@@ -19,14 +18,11 @@ enum Pd {
 }
 
 async fn start(pd: Pd) -> (TikvServer, Option<PdServer>) {
-    let builder = TikvServer::builder();
-
     match pd {
-        Pd::Embedded => (builder.one_region().start().await.unwrap(), None),
+        Pd::Embedded => (start_one_region("").await, None),
         Pd::Separate => {
             let pd = PdServer::start().await.unwrap();
-            let builder = builder.pd_endpoints(pd.address().to_string());
-            (builder.start().await.unwrap(), Some(pd))
+            (start_store(&pd, "").await, Some(pd))
         }
     }
 }
@@ -46,11 +42,8 @@ async fn read_ahead_of_pd_hides_no_write(pd: Pd) {
     let wire = Wire::connect(&server).await;
 
     for lead_ms in [90, 80, 5, 500, 50_000] {
-        let mut get = GetRequest::default();
-        get.set_key("a".into());
-        get.set_version(ahead_by(&client, lead_ms).await);
-        get.set_context(wire.ctx());
-        wire.response(&get).await;
+        let read_ts = ahead_by(&client, lead_ms).await;
+        wire.call(requests::get("a", read_ts)).await;
 
         let value = lead_ms.to_string();
         commit(&client, &[("b", &value)]).await;
@@ -71,24 +64,21 @@ async fn commit_ahead_of_pd_waits_or_fails() {
         let start_ts = ahead_by(&client, 0).await;
         wire.prewrite(&key, &[&key], start_ts, 600_000).await;
 
-        let mut request = CommitRequest::default();
-        request.set_context(wire.ctx());
-        request.mut_keys().push(key);
-        request.set_start_version(start_ts);
-        request.set_commit_version(ahead_by(&client, lead_ms).await);
+        let commit_ts = ahead_by(&client, lead_ms).await;
+        let response = wire
+            .call(requests::commit([key], start_ts, commit_ts))
+            .await;
 
-        let is_rejected = wire.response(&request).await.has_region_error();
+        let is_rejected = response.has_region_error();
         assert_eq!(is_rejected, lead_ms > 100);
-        assert!(is_rejected || request.commit_version <= ahead_by(&client, 0).await);
+        assert!(is_rejected || commit_ts <= ahead_by(&client, 0).await);
 
-        let mut one_phase = PrewriteRequest::default();
-        one_phase.set_context(wire.ctx());
-        one_phase.mut_mutations().push(put(b"1pc", b"v"));
-        one_phase.set_primary_lock("1pc".into());
+        let start_ts = ahead_by(&client, lead_ms).await;
+        let mut one_phase = requests::prewrite([requests::put("1pc", "v")], start_ts);
+        one_phase.set_lock_ttl(0);
         one_phase.set_try_one_pc(true);
-        one_phase.set_start_version(ahead_by(&client, lead_ms).await);
 
-        let commit_ts = wire.response(&one_phase).await.one_pc_commit_ts;
+        let commit_ts = wire.call(one_phase).await.one_pc_commit_ts;
         assert!(commit_ts <= ahead_by(&client, 0).await);
     }
 }
@@ -103,18 +93,11 @@ async fn wrong_clock_decides_no_other_transaction() {
     wire.prewrite(b"k", &[b"k"], start_ts, 45_000).await;
     let future_ts = ahead_by(&client, 55_000).await;
 
-    let mut resolve = ResolveLockRequest::default();
-    resolve.set_context(wire.ctx());
-    resolve.set_start_version(start_ts);
-    resolve.set_commit_version(future_ts);
-    assert!(wire.response(&resolve).await.has_region_error());
+    let resolve = requests::resolve_lock(start_ts, future_ts);
+    assert!(wire.call(resolve).await.has_region_error());
 
-    let mut status = CheckTxnStatusRequest::default();
-    status.set_context(wire.ctx());
-    status.set_primary_key("k".into());
-    status.set_lock_ts(start_ts);
-    status.set_current_ts(future_ts);
-    assert!(wire.response(&status).await.has_region_error());
+    let mut status = requests::check_txn_status("k", start_ts, future_ts);
+    assert!(wire.call(status.clone()).await.has_region_error());
 
     // GC ends a transaction with the maximum, which names no time.
     status.set_current_ts(start_ts);

@@ -1,20 +1,19 @@
 //! Hand-built single requests, for cases that `tikv-client` never sends.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::LocalBoxFuture;
-use grpcio::{
-    CallOption, Channel, ChannelBuilder, Client, EnvBuilder, Marshaller, Method, MethodType,
-    RpcStatus,
-};
+use grpcio::{CallOption, Channel, ChannelBuilder, Client, EnvBuilder, MethodType, RpcStatus};
 use kvproto::errorpb;
-use kvproto::kvrpcpb::{self, Context, KeyError, Mutation, Op, PrewriteRequest};
+use kvproto::kvrpcpb::{self, Context, KeyError};
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, PdClient};
 use protobuf::Message;
 use test_cluster::TikvServer;
 use test_support::bytes_rpc;
+use test_tools::requests::{self, pair, put, range};
 use test_tools::tier::time_limit;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,9 +69,10 @@ macro_rules! rpcs {
                     self.mut_context()
                 }
                 fn sample() -> Self {
-                    let mut $sample = Self::default();
+                    let mut request = Self::default();
+                    let $sample = &mut request;
                     $fill
-                    $sample
+                    request
                 }
                 fn outcome(response: Self::Response) -> Outcome {
                     rpcs!(@region $errors response);
@@ -140,9 +140,7 @@ rpcs! {
     // A checksum.
     "Coprocessor" Request -> Response by other |r| { r.set_tp(105); r.set_start_ts(TS); }
     "KvPrewrite" PrewriteRequest -> PrewriteResponse by list |r| {
-        r.mut_mutations().push(put(KEY, b"value"));
-        r.set_primary_lock(KEY.into());
-        r.set_start_version(TS);
+        *r = requests::prewrite([put(KEY, "value")], TS);
         r.set_lock_ttl(1);
     }
     "KvFlush" FlushRequest -> FlushResponse by list |r| {
@@ -163,43 +161,28 @@ rpcs! {
         r.mut_txn_status().push(status);
     }
     "KvTxnHeartBeat" TxnHeartBeatRequest -> TxnHeartBeatResponse by one |r| {
-        r.set_primary_lock(KEY.into());
-        r.set_start_version(TS);
-        r.set_advise_lock_ttl(1);
+        *r = requests::heartbeat(KEY, TS, 1);
     }
     "KvCheckTxnStatus" CheckTxnStatusRequest -> CheckTxnStatusResponse by one |r| {
-        r.set_primary_key(KEY.into());
-        r.set_lock_ts(TS);
-        r.set_current_ts(TS + 1);
+        *r = requests::check_txn_status(KEY, TS, TS + 1);
     }
     "KvCommit" CommitRequest -> CommitResponse by one |r| {
-        r.mut_keys().push(KEY.into());
-        r.set_start_version(TS);
-        r.set_commit_version(TS + 1);
+        *r = requests::commit([KEY], TS, TS + 1);
     }
     "KvCleanup" CleanupRequest -> CleanupResponse by one |r| {
         r.set_key(KEY.into());
         r.set_start_version(TS);
     }
     "KvCheckSecondaryLocks" CheckSecondaryLocksRequest -> CheckSecondaryLocksResponse by one |r| {
-        r.mut_keys().push(KEY.into());
-        r.set_start_version(TS);
+        *r = requests::check_secondary_locks([KEY], TS);
     }
     "KvPessimisticLock" PessimisticLockRequest -> PessimisticLockResponse by list |r| {
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(KEY.into());
-        r.mut_mutations().push(mutation);
-        r.set_primary_lock(KEY.into());
-        r.set_start_version(TS);
-        r.set_for_update_ts(TS);
+        *r = requests::pessimistic_lock([KEY], TS, TS);
         r.set_lock_ttl(1);
         r.set_wait_timeout(-1);
     }
     "KVPessimisticRollback" PessimisticRollbackRequest -> PessimisticRollbackResponse by list |r| {
-        r.mut_keys().push(KEY.into());
-        r.set_start_version(TS);
-        r.set_for_update_ts(TS);
+        *r = requests::pessimistic_rollback([KEY], TS, TS);
     }
     "GetLockWaitInfo" GetLockWaitInfoRequest -> GetLockWaitInfoResponse by text |r| { r.mut_context(); }
     "KvBatchGet" BatchGetRequest -> BatchGetResponse by pairs |r| {
@@ -207,8 +190,7 @@ rpcs! {
         r.set_version(TS);
     }
     "KvBatchRollback" BatchRollbackRequest -> BatchRollbackResponse by one |r| {
-        r.mut_keys().push(KEY.into());
-        r.set_start_version(TS);
+        *r = requests::rollback([KEY], TS);
     }
     "KvScanLock" ScanLockRequest -> ScanLockResponse by one |r| { r.set_max_version(TS); r.set_limit(1); }
     "KvResolveLock" ResolveLockRequest -> ResolveLockResponse by one |r| { r.set_start_version(TS); }
@@ -233,8 +215,7 @@ rpcs! {
     "RawGet" RawGetRequest -> RawGetResponse by text |r| { r.set_key(KEY.into()); }
     "RawBatchGet" RawBatchGetRequest -> RawBatchGetResponse by only_pairs |r| { r.mut_keys().push(KEY.into()); }
     "RawPut" RawPutRequest -> RawPutResponse by text |r| {
-        r.set_key(KEY.into());
-        r.set_value(b"value".to_vec());
+        *r = requests::raw_put(KEY, "value");
     }
     "RawBatchPut" RawBatchPutRequest -> RawBatchPutResponse by text |r| {
         r.mut_pairs().push(pair(KEY, b"value"));
@@ -270,8 +251,7 @@ rpcs! {
     }
     "RawGetKeyTTL" RawGetKeyTTLRequest -> RawGetKeyTTLResponse by text |r| { r.set_key(KEY.into()); }
     "UnsafeDestroyRange" UnsafeDestroyRangeRequest -> UnsafeDestroyRangeResponse by text |r| {
-        r.set_start_key(KEY.into());
-        r.set_end_key([KEY, b"0"].concat());
+        *r = destroy_range(KEY, &[KEY, b"0"].concat());
     }
     "RawChecksum" RawChecksumRequest -> RawChecksumResponse by text |r| {
         r.mut_ranges().push(range(KEY, b"x"));
@@ -294,29 +274,30 @@ pub(crate) const LIVE_STREAMS: &[&str] = &[
 /// The implemented unary RPCs that have no request context.
 pub(crate) const LIVE_WITHOUT_CONTEXT: &[&str] = &["CheckLeader", "GetStoreSafeTS"];
 
-/// A mutation that writes a value.
-pub(crate) fn put(key: &[u8], value: &[u8]) -> Mutation {
-    let mut mutation = Mutation::default();
-    mutation.set_op(Op::Put);
-    mutation.set_key(key.into());
-    mutation.set_value(value.into());
-    mutation
+/// Destroys `[start, end)` on one store, without Raft.
+pub(crate) fn destroy_range(start: &[u8], end: &[u8]) -> kvrpcpb::UnsafeDestroyRangeRequest {
+    let mut request = kvrpcpb::UnsafeDestroyRangeRequest::default();
+    request.set_start_key(start.into());
+    request.set_end_key(end.into());
+    request
 }
 
-/// A key and its value.
-pub(crate) fn pair(key: &[u8], value: &[u8]) -> kvrpcpb::KvPair {
-    let mut pair = kvrpcpb::KvPair::default();
-    pair.set_key(key.into());
-    pair.set_value(value.into());
-    pair
-}
+/// Runs a coprocessor plan of type `kind` on one range, at `ts`.
+pub(crate) fn coprocessor(
+    kind: i64,
+    plan: &dyn Message,
+    keys: Range<Vec<u8>>,
+    ts: u64,
+) -> messages::Request {
+    let mut request = messages::Request::default();
+    request.set_tp(kind);
+    request.set_data(plan.write_to_bytes().unwrap());
+    request.set_start_ts(ts);
 
-/// From `start` to before `end`.
-pub(crate) fn range(start: &[u8], end: &[u8]) -> kvrpcpb::KeyRange {
-    let mut range = kvrpcpb::KeyRange::default();
-    range.set_start_key(start.into());
-    range.set_end_key(end.into());
-    range
+    let range = request.ranges.push_default();
+    range.set_start(keys.start);
+    range.set_end(keys.end);
+    request
 }
 
 /// How the server dealt with a request.
@@ -399,6 +380,16 @@ impl Wire {
         self.response(&request).await
     }
 
+    /// Sends a request with a valid context, and expects a response without any error.
+    pub(crate) async fn serve<R: Rpc>(&self, request: R) {
+        let outcome = R::outcome(self.call(request).await);
+        assert!(
+            matches!(outcome, Outcome::Done(_)),
+            "{}: {outcome:?}",
+            R::PATH
+        );
+    }
+
     /// Sends a sample modified by `change`, with a valid context.
     pub(crate) async fn try_with<R: Rpc>(&self, change: impl FnOnce(&mut R)) -> Outcome {
         let mut request = R::sample();
@@ -416,24 +407,12 @@ impl Wire {
     }
 
     async fn exchange<R: Rpc>(&self, request: &R) -> Result<R::Response, RpcStatus> {
-        let method = Method {
-            ty: MethodType::Unary,
-            name: R::PATH,
-            req_mar: Marshaller {
-                ser: grpcio::pb_ser,
-                de: grpcio::pb_de,
-            },
-            resp_mar: Marshaller {
-                ser: grpcio::pb_ser,
-                de: grpcio::pb_de,
-            },
-        };
-        status(
-            self.client
-                .unary_call_async(&method, request, options())
-                .unwrap()
-                .await,
-        )
+        let bytes = request.write_to_bytes().unwrap();
+        let method = bytes_rpc::method(MethodType::Unary, R::PATH);
+
+        let call = self.client.unary_call_async(&method, &bytes, options());
+        let response = status(call.unwrap().await)?;
+        Ok(R::Response::parse_from_bytes(&response).unwrap())
     }
 
     /// Sends raw bytes and returns the bytes of the response.
@@ -472,19 +451,13 @@ impl Wire {
         start_ts: u64,
         ttl_ms: u64,
     ) {
-        let mut request = PrewriteRequest::default();
-        for key in keys {
-            request.mut_mutations().push(put(key, b"of a dead client"));
-        }
+        let mutations = keys.iter().map(|key| put(key, "of a dead client"));
+        let mut request = requests::prewrite(mutations, start_ts);
         request.set_primary_lock(primary.into());
-        request.set_start_version(start_ts);
         request.set_lock_ttl(ttl_ms);
         request.set_txn_size(keys.len() as u64);
-        let response = self.call(request).await;
-        assert!(
-            !response.has_region_error() && response.get_errors().is_empty(),
-            "{response:?}"
-        );
+
+        self.serve(request).await;
     }
 }
 

@@ -8,30 +8,24 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use test_cluster::{PdServer, TikvServer};
-use test_tools::tier::time_limit;
-use tokio::time::{Instant, timeout};
+use test_cluster::{PdServer, TikvServer, retry};
+use tokio::time::timeout;
 
 use super::{Model, Shared, check, environment, load, open_accounts, runtime, seed};
 use crate::clients;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::{until_others_lead, until_replicated};
+use crate::servers::{FAST_ELECTIONS, start_stores};
 
 /// Default number of kills. `CRASH_KILLS=150` takes about 10 minutes.
 const KILLS: u32 = 5;
-/// Elections within 1 to 2 s instead of 10 times as long.
-const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\npd-heartbeat-tick-interval = \"1s\"\n\
-    pd-store-heartbeat-tick-interval = \"1s\"";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until every region responds. PD's view may predate the last election, and the client gives
 /// up before an election is over.
 async fn until_served(server: &TikvServer) {
     let client = clients::transactional(server).await;
-    let deadline = Instant::now() + time_limit(TIMEOUT);
     let now = client.current_timestamp().await.unwrap();
-    while let Err(error) = client.scan_locks(&now, .., 1).await {
-        assert!(Instant::now() < deadline, "no leader: {error}");
-    }
+    retry(TIMEOUT, || client.scan_locks(&now, .., 1)).await;
 }
 
 /// Lets the clients work for a while.
@@ -46,14 +40,8 @@ fn nothing_is_lost_while_one_of_three_servers_dies() {
     let runtime = runtime();
     let mut pd = runtime.block_on(PdServer::start()).unwrap();
     let endpoint = pd.address().to_string();
-    let start = || async {
-        let server = TikvServer::builder().pd_endpoints(endpoint.clone());
-        server.config(CONFIG).start().await.unwrap()
-    };
-    let mut servers: Vec<_> = (0..3).map(|_| runtime.block_on(start())).collect();
-    let three = ("three replicas", FIRST_REGIONS);
-    let replicated = until(&endpoint, three, |region, _| voters(region) == 3);
-    runtime.block_on(replicated);
+    let mut servers = runtime.block_on(start_stores(&pd, 3, FAST_ELECTIONS));
+    runtime.block_on(until_replicated(&endpoint));
     let model = Shared::new(Model {
         repeats: true,
         ..Model::new()
@@ -75,12 +63,8 @@ fn nothing_is_lost_while_one_of_three_servers_dies() {
         clients.shutdown_timeout(Duration::from_secs(10));
         let others = &servers[(victim + 1) % servers.len()];
         // `tikv-client` does not retry what has failed at a dead store.
-        let dead = servers[victim].client_address().to_string();
-        runtime.block_on(async {
-            let others_lead = ("another leader", FIRST_REGIONS);
-            until(&endpoint, others_lead, |_, leader| leader != dead).await;
-            until_served(others).await;
-        });
+        runtime.block_on(until_others_lead(&servers[victim], &endpoint));
+        runtime.block_on(until_served(others));
         if let Err(error) = runtime.block_on(check(others, &model)) {
             panic!("kill {round}, while {victim} is down: {error:?}");
         }

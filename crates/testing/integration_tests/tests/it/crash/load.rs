@@ -11,10 +11,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use test_tools::Outcome;
 use test_tools::bank::Transfer;
-use tikv_client::{CheckLevel, Config, RawClient, Timestamp, TimestampExt, TransactionOptions};
+use tikv_client::{Config, RawClient, Timestamp, TimestampExt, TransactionClient};
 use tokio::task::{JoinError, JoinSet};
 
-use super::{ACCOUNTS, Client, GROUP_KEYS, Model, Shared, account_key, group_key, receipt_prefix};
+use super::{ACCOUNTS, GROUP_KEYS, Model, Shared, account_key, group_key, receipt_prefix};
+use crate::clients::optimistic;
 
 const RAW_WRITERS: u64 = 2;
 const RAW_KEYS: u64 = 8;
@@ -31,7 +32,7 @@ const LARGE: usize = 6 << 10;
 pub(super) async fn run(pd_endpoints: Vec<String>, model: Shared, seed: u64) {
     let config = Config::default().with_timeout(std::time::Duration::from_secs(30));
     let raw = RawClient::new_with_config(pd_endpoints.clone(), config.clone()).await;
-    let transactional = Client::new_with_config(pd_endpoints, config).await;
+    let transactional = TransactionClient::new_with_config(pd_endpoints, config).await;
     // The server may be gone already.
     let (Ok(raw), Ok(transactional)) = (raw, transactional) else {
         return;
@@ -165,7 +166,7 @@ async fn swap(task: &mut Task, client: &RawClient) -> Step {
 }
 
 /// Writes or deletes several keys in one transaction, all the same.
-async fn write_group(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
+async fn write_group(task: &mut Task, client: &std::sync::Arc<TransactionClient>) -> Step {
     let group = format!("group/{}/{}", task.n, task.rng.random_range(0..GROUPS));
     let value = match task.rng.random_range(0..5) {
         0 => None,
@@ -177,7 +178,7 @@ async fn write_group(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
             Some(value)
         }
     };
-    let mut transaction = doubt(client.begin_with_options(options()).await)?;
+    let mut transaction = doubt(client.begin_with_options(optimistic()).await)?;
     for n in 0..GROUP_KEYS {
         let key = group_key(&group, n);
         doubt(match &value {
@@ -198,7 +199,7 @@ async fn write_group(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
 }
 
 /// Moves money between two accounts and leaves a receipt.
-async fn transfer(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
+async fn transfer(task: &mut Task, client: &std::sync::Arc<TransactionClient>) -> Step {
     let from = task.rng.random_range(0..ACCOUNTS);
     let to = (from + task.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
     let transfer = Transfer {
@@ -209,7 +210,7 @@ async fn transfer(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
     let prefix = receipt_prefix(task.model.with(|model| model.round));
     let receipt = format!("{prefix}{}-{:016x}", task.n, task.rng.random::<u64>());
 
-    let mut transaction = doubt(client.begin_with_options(options()).await)?;
+    let mut transaction = doubt(client.begin_with_options(optimistic()).await)?;
     let prepared = async {
         for (account, change) in [(from, -transfer.amount), (to, transfer.amount)] {
             let balance = transaction
@@ -263,7 +264,7 @@ fn is_conflict(error: &tikv_client::Error) -> bool {
 }
 
 /// Asks for a timestamp, which must exceed all that were known before.
-async fn read_timestamp(task: &mut Task, client: &std::sync::Arc<Client>) -> Step {
+async fn read_timestamp(task: &mut Task, client: &std::sync::Arc<TransactionClient>) -> Step {
     let lower_bound = task.model.with(|model| model.timestamps.lower_bound());
     let ts: Timestamp = doubt(client.current_timestamp().await)?;
     task.model.with(
@@ -275,6 +276,3 @@ async fn read_timestamp(task: &mut Task, client: &std::sync::Arc<Client>) -> Ste
     Ok(())
 }
 
-fn options() -> TransactionOptions {
-    TransactionOptions::new_optimistic().drop_check(CheckLevel::None)
-}

@@ -7,9 +7,8 @@ use test_case::test_case;
 use test_cluster::TikvServer;
 
 use super::{BACKUP_FORMAT_1, BACKUP_FORMAT_2, LOG_FORMAT_2, extract, manifest_of};
-use crate::failures::{ctl, text};
-
-const API_V2: &str = "[storage]\napi-version = 2\nenable-ttl = true";
+use crate::change_feed::API_V2;
+use crate::failures::ctl_succeeds;
 
 /// An empty server, and the unpacked archive that it restores.
 struct Target {
@@ -28,10 +27,7 @@ impl Target {
     /// Runs `tikv-ctl`, which must succeed. `DIR` stands for the unpacked archive.
     fn run(&self, words: &str) -> String {
         let words = words.replace("DIR", &self.unpacked.path().display().to_string());
-        let output = ctl(&self.server.pd_endpoints(), &words);
-
-        assert!(output.status.success(), "{words}: {}", text(&output));
-        text(&output)
+        ctl_succeeds(&self.server.pd_endpoints(), &words)
     }
 
     /// Compares the output of an export command with a file of the archive.

@@ -5,7 +5,7 @@ use test_case::test_case;
 use test_cluster::{TikvServer, get};
 
 use super::{FORMAT_4_ENCRYPTED, FORMAT_4_OF_0_1_4, extract, manifest_of};
-use crate::failures::{ctl, text};
+use crate::failures::ctl_succeeds;
 
 /// The writers of the archives have used the keys `k000` to `k119`.
 const KEYS: usize = 120;
@@ -64,8 +64,7 @@ async fn restores(source: &str) {
         command += &format!(" --to-time {}", manifest["timestamp"].as_str().unwrap());
     }
 
-    let output = ctl(&server.pd_endpoints(), &command);
+    ctl_succeeds(&server.pd_endpoints(), &command);
 
-    assert!(output.status.success(), "{command}: {}", text(&output));
     assert_has_values(&server, &manifest[source]).await;
 }

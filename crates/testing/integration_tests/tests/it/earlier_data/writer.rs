@@ -6,14 +6,11 @@ use std::path::Path;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, GetRequest, Mutation, Op, PessimisticLockRequest,
-    PrewriteRequest, RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
-    ScanLockRequest, ScanRequest,
-};
+use kvproto::kvrpcpb::{Mutation, Op, PrewriteRequest, RawDeleteRequest, RawScanRequest};
 use protobuf::Message as _;
 use tempfile::TempDir;
 use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 use tikv_client::TransactionClient;
 
 use super::{
@@ -22,7 +19,7 @@ use super::{
 };
 use crate::clients;
 use crate::merges::{has_format, split_and_merge};
-use crate::wire::{self, Wire};
+use crate::wire::Wire;
 
 /// A TTL in seconds that will not expire while this test exists.
 const FAR: u64 = 20 * 365 * 24 * 3600;
@@ -75,16 +72,20 @@ impl Writer {
         });
     }
 
-    async fn prewrite(&self, mutations: Vec<Mutation>, change: impl FnOnce(&mut PrewriteRequest)) {
-        let mut request = PrewriteRequest::default();
-        request.set_primary_lock(mutations[0].get_key().to_vec());
-        request.set_txn_size(mutations.len() as u64);
-        request.set_mutations(mutations.into());
+    /// Prewrites a new transaction, and returns its start timestamp.
+    async fn prewrite(
+        &self,
+        mutations: Vec<Mutation>,
+        change: impl FnOnce(&mut PrewriteRequest),
+    ) -> u64 {
+        let start_ts = self.ts().await;
+        let mut request = requests::prewrite(mutations, start_ts);
+        request.set_txn_size(request.mutations.len() as u64);
         request.set_lock_ttl(LOCK_TTL_MS);
-        request.set_start_version(self.ts().await);
         change(&mut request);
-        let response = self.wire.call(request).await;
-        assert!(response.get_errors().is_empty(), "{response:?}");
+
+        self.wire.serve(request).await;
+        start_ts
     }
 
     /// Four versions of most keys, some of them deletions. Returns a moment after each.
@@ -95,25 +96,15 @@ impl Writer {
             for (number, key) in keys.iter().enumerate() {
                 match (number + version) % 7 {
                     0 => {}
-                    1 => {
-                        let mut deletion = Mutation::default();
-                        deletion.set_op(Op::Del);
-                        deletion.set_key(key.clone());
-                        mutations.push(deletion);
-                    }
-                    _ => mutations.push(wire::put(key, &value(number * 5 + version))),
+                    1 => mutations.push(requests::mutation(Op::Del, key)),
+                    _ => mutations.push(put(key, value(number * 5 + version))),
                 }
             }
-            let mut commit = CommitRequest::default();
-            let keys = mutations.iter().map(|mutation| mutation.get_key().to_vec());
-            commit.set_keys(keys.collect());
-            self.prewrite(mutations, |request| {
-                commit.set_start_version(request.get_start_version());
-            })
-            .await;
-            commit.set_commit_version(self.ts().await);
-            let response = self.wire.call(commit).await;
-            assert!(!response.has_error(), "{response:?}");
+            let keys = Vec::from_iter(mutations.iter().map(|mutation| mutation.key.clone()));
+
+            let start_ts = self.prewrite(mutations, |_| {}).await;
+            let commit = requests::commit(keys, start_ts, self.ts().await);
+            self.wire.serve(commit).await;
             moments.push(self.ts().await);
         }
         moments
@@ -123,21 +114,14 @@ impl Writer {
     /// pessimistic one.
     async fn unfinished(&self, prefix: &[u8]) {
         let key = |name: &str| join(prefix, name);
-        let mut rollback = BatchRollbackRequest::default();
-        rollback.set_keys(vec![key("rolled back")].into());
-        let mutations = vec![wire::put(&key("rolled back"), b"never")];
-        self.prewrite(mutations, |request| {
-            rollback.set_start_version(request.get_start_version());
-        })
-        .await;
-        let response = self.wire.call(rollback).await;
-        assert!(!response.has_error(), "{response:?}");
+        let mutations = vec![put(key("rolled back"), "never")];
+        let start_ts = self.prewrite(mutations, |_| {}).await;
+        let rollback = requests::rollback([key("rolled back")], start_ts);
+        self.wire.serve(rollback).await;
 
         let both = |name: &str| {
             let names = [format!("{name} a"), format!("{name} b")];
-            names
-                .map(|name| wire::put(&key(&name), b"pending"))
-                .to_vec()
+            names.map(|name| put(key(&name), "pending")).to_vec()
         };
         self.prewrite(both("locked"), |_| {}).await;
         self.prewrite(both("async"), |request| {
@@ -146,18 +130,11 @@ impl Writer {
         })
         .await;
 
-        let mut lock = Mutation::default();
-        lock.set_op(Op::PessimisticLock);
-        lock.set_key(key("pessimistic"));
-        let mut request = PessimisticLockRequest::default();
-        request.set_primary_lock(lock.get_key().to_vec());
-        request.set_mutations(vec![lock].into());
-        request.set_start_version(self.ts().await);
-        request.set_for_update_ts(request.get_start_version());
+        let start_ts = self.ts().await;
+        let mut request = requests::pessimistic_lock([key("pessimistic")], start_ts, start_ts);
         request.set_lock_ttl(LOCK_TTL_MS);
         request.set_is_first_lock(true);
-        let response = self.wire.call(request).await;
-        assert!(response.get_errors().is_empty(), "{response:?}");
+        self.wire.serve(request).await;
     }
 
     async fn transactions(&mut self, prefix: &[u8]) {
@@ -170,23 +147,17 @@ impl Writer {
         );
         for key in keys {
             for moment in &moments {
-                let mut get = GetRequest::default();
-                get.set_key(key.clone());
-                get.set_version(*moment);
-                self.read(get).await;
+                self.read(requests::get(&key, *moment)).await;
             }
         }
-        let mut scan = ScanRequest::default();
-        scan.set_start_key(prefix.to_vec());
+        let mut scan = requests::scan(prefix, 1000, moments[1]);
         scan.set_end_key(join(prefix, "l"));
-        scan.set_limit(1000);
-        scan.set_version(moments[1]);
         self.read(scan).await;
-        let mut locks = ScanLockRequest::default();
+
+        let mut locks = requests::scan_lock(moments[4]);
         locks.set_start_key(prefix.to_vec());
         locks.set_end_key(join(prefix, "~"));
         locks.set_limit(1000);
-        locks.set_max_version(moments[4]);
         self.read(locks).await;
     }
 
@@ -195,12 +166,9 @@ impl Writer {
             .map(|n| join(prefix, &format!("raw{n:02}")))
             .collect();
         for (number, key) in keys.iter().enumerate() {
-            let mut put = RawPutRequest::default();
-            put.set_key(key.clone());
-            put.set_value(value(number));
+            let mut put = requests::raw_put(key, value(number));
             put.set_ttl(if expires && number % 3 == 0 { FAR } else { 0 });
-            let response = self.wire.call(put).await;
-            assert_eq!(response.get_error(), "");
+            self.wire.serve(put).await;
             if number % 7 == 0 {
                 let mut delete = RawDeleteRequest::default();
                 delete.set_key(key.clone());
@@ -208,9 +176,7 @@ impl Writer {
             }
         }
         for key in keys {
-            let mut get = RawGetRequest::default();
-            get.set_key(key);
-            self.read(get).await;
+            self.read(requests::raw_get(key)).await;
         }
         let mut scan = RawScanRequest::default();
         scan.set_start_key(prefix.to_vec());

@@ -7,8 +7,9 @@ use std::path::Path;
 use test_cluster::TikvServer;
 use tokio::runtime::Runtime;
 
-use super::{first_block, read};
+use super::read;
 use crate::change_feed::{commit, connect};
+use crate::pages::blocks;
 
 const THIS_FILE: &str = include_str!("fragments.rs");
 
@@ -80,7 +81,7 @@ fn block_is_among_the_functions(page: &str, language: &str) {
     let page = read(page);
 
     // Rustdoc hides the lines that begin with `#`.
-    let lines = first_block(&page, language).lines();
+    let lines = blocks(&page, language)[0].lines();
     let mut code = String::from_iter(lines.filter(|line| !line.starts_with('#')));
     for (literal, variable) in VARIABLES {
         code = code.replace(literal, variable);
