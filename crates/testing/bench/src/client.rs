@@ -5,15 +5,17 @@
 //! spread the server's work over its own threads.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{Channel, ChannelBuilder, Client, Environment};
+use kvproto::tikvpb::TikvClient;
 
 /// The maximum response size. A scan of 1,000 rows exceeds gRPC's default.
 const MESSAGE_BYTES_MAX: i32 = 64 << 20;
 /// Connections to each server, as many as client-go opens.
-pub(crate) const CONNECTIONS: usize = 4;
+const CONNECTIONS: usize = 4;
 /// Completion queues, each with a thread.
 const QUEUES: usize = 1;
 
@@ -28,13 +30,13 @@ pub(crate) fn environment() -> Arc<Environment> {
 }
 
 /// Opens a separate TCP connection, even if another one leads to the same address.
-pub(crate) fn connect(env: &Arc<Environment>, address: &str) -> Channel {
+pub(crate) fn connect(env: &Arc<Environment>, address: SocketAddr) -> Channel {
     ChannelBuilder::new(env.clone())
         .use_local_subchannel_pool(true)
         .max_receive_message_len(MESSAGE_BYTES_MAX)
         .max_send_message_len(MESSAGE_BYTES_MAX)
         .initial_reconnect_backoff(Duration::from_millis(50))
-        .connect(address)
+        .connect(&address.to_string())
 }
 
 /// Some connections to one server.
@@ -44,8 +46,8 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn open(env: &Arc<Environment>, address: &str, count: usize) -> Connections {
-        let clients = (0..count.max(1))
+    pub(crate) fn open(env: &Arc<Environment>, address: SocketAddr) -> Connections {
+        let clients = (0..CONNECTIONS)
             .map(|_| Client::new(connect(env, address)))
             .collect();
         Connections { clients }
@@ -61,9 +63,9 @@ impl Connections {
     }
 
     /// Creates one stub per connection. Worker `n` uses stub `n % count`.
-    pub(crate) fn stubs<C>(&self, stub: impl Fn(Channel) -> C) -> Arc<Vec<C>> {
+    pub(crate) fn stubs(&self) -> Vec<TikvClient> {
         let channels = self.clients.iter().map(|client| client.channel().clone());
-        Arc::new(channels.map(stub).collect())
+        channels.map(TikvClient::new).collect()
     }
 
     /// Runs `work` on the thread of connection `number`.

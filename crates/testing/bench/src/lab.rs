@@ -1,6 +1,6 @@
-//! The servers and engines that scenarios share, and the record of all runs.
+//! The server that scenarios share, and the record of all runs.
 //!
-//! A system under test starts when a scenario first needs it, and is kept for later scenarios.
+//! The server starts when a scenario first needs it, and is kept for later scenarios.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::sample::Sample;
 use crate::scenario::{Line, Run, Target};
 use crate::sequential::{self, Estimate, ROUNDS_MAX, ROUNDS_PER_LOOK};
-use crate::target::{KEYS, Rocks, Tikv};
+use crate::target::{KEYS, Tikv};
 use crate::window::Timing;
 
 /// The longest run within a round. Short runs keep both sides of a ratio close in time.
@@ -134,22 +134,15 @@ impl Settings {
     };
 }
 
-/// The paths of the baseline programs, or `None` for one that is not installed.
-#[derive(Clone, Debug, Default)]
-pub struct Programs {
-    /// `etcd`.
-    pub etcd: Option<PathBuf>,
-}
-
-/// Runs loads, owns the servers that scenarios share, and records every run.
+/// Runs loads, owns the server that scenarios share, and records every run.
 pub struct Lab {
     pub(crate) settings: Settings,
-    pub(crate) programs: Programs,
+    /// The path of etcd, if it is installed.
+    pub(crate) etcd: Option<PathBuf>,
     pub(crate) progress: Progress,
     pub(crate) env: Arc<Environment>,
     pub(crate) tokio: Runtime,
     tikv: Option<Rc<Tikv>>,
-    rocks: Option<Arc<Rocks>>,
     runs: Vec<Run>,
 }
 
@@ -174,7 +167,11 @@ impl<'a> Load<'a> {
 impl Lab {
     /// Creates a lab without starting any server. Servers keep their data under `TMPDIR`, which
     /// must be on a disk for synced writes to be meaningful.
-    pub fn new(settings: Settings, programs: Programs, progress: Progress) -> anyhow::Result<Lab> {
+    pub fn new(
+        settings: Settings,
+        etcd: Option<PathBuf>,
+        progress: Progress,
+    ) -> anyhow::Result<Lab> {
         procfs::raise_file_limit();
         let tokio = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -182,12 +179,11 @@ impl Lab {
             .context("failed to create the event loop")?;
         Ok(Lab {
             settings,
-            programs,
+            etcd,
             progress,
             env: client::environment(),
             tokio,
             tikv: None,
-            rocks: None,
             runs: Vec::new(),
         })
     }
@@ -202,21 +198,12 @@ impl Lab {
         if let Some(tikv) = &self.tikv {
             return Ok(tikv.clone());
         }
-        let (tokio, env) = (&self.tokio, &self.env);
         let tikv = self.progress.during(
             "start tikv-server and load it",
-            || Tikv::start_loaded(tokio, env, self.settings.keys()),
+            || Tikv::start_loaded(self, self.settings.keys()),
             |tikv| format!("pid {}", tikv.pid()),
         )?;
         Ok(self.tikv.insert(Rc::new(tikv)).clone())
-    }
-
-    /// RocksDB in this process, loaded with data.
-    pub(crate) fn rocks(&mut self) -> anyhow::Result<Arc<Rocks>> {
-        if let Some(rocks) = &self.rocks {
-            return Ok(rocks.clone());
-        }
-        Ok(self.rocks.insert(Arc::new(Rocks::open()?)).clone())
     }
 
     /// Runs a load once, with the full timing. Fails if any operation fails.

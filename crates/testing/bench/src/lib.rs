@@ -21,7 +21,7 @@ mod target;
 mod window;
 
 pub use interrupt::kill_children_on_signal;
-pub use lab::{Lab, Programs, Settings};
+pub use lab::{Lab, Settings};
 pub use progress::Progress;
 pub use report::{Amendment, Machine, Report, Saved, table};
 pub use sample::{Percentiles, Sample};

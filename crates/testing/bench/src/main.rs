@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use bench::{Lab, Line, Machine, Programs, Progress, Report, SCENARIOS, Settings, Verdict};
+use bench::{Lab, Line, Machine, Progress, Report, SCENARIOS, Settings, Verdict};
 use clap::{Parser, ValueEnum};
 
 /// The engines that are measured in this process use the same allocator as the server.
@@ -55,7 +55,7 @@ struct Flags {
     commit: String,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
     /// Repeat each measurement until its confidence interval decides the goal
     Default,
@@ -66,14 +66,6 @@ enum Mode {
 }
 
 impl Mode {
-    fn name(self) -> &'static str {
-        match self {
-            Mode::Default => "default",
-            Mode::Quick => "quick",
-            Mode::Smoke => "smoke",
-        }
-    }
-
     fn settings(self) -> Settings {
         match self {
             Mode::Default => Settings::DEFAULT,
@@ -118,8 +110,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
             machine.load_before
         ));
     }
-    let programs = Programs { etcd: flags.etcd };
-    let mut lab = Lab::new(flags.mode.settings(), programs, progress)?;
+    let mut lab = Lab::new(flags.mode.settings(), flags.etcd, progress)?;
     let mut lines = Vec::new();
     let mut failures = Vec::new();
     for name in names {
@@ -132,7 +123,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     let report = Report {
         date: flags.date,
         commit: flags.commit,
-        mode: flags.mode.name().to_owned(),
+        mode: format!("{:?}", flags.mode).to_lowercase(),
         machine,
         runs: lab.runs().to_vec(),
         lines,

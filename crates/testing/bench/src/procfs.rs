@@ -1,6 +1,5 @@
 //! Resource usage of processes and a description of the machine, from `/proc`.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -20,30 +19,38 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(duration_of(ticks))
 }
 
+/// Returns the sum of [`cpu_time`] over these processes.
+pub(crate) fn total_cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
+    pids.iter().copied().map(cpu_time).sum()
+}
+
 /// Returns the CPU time of a process since [`cpu_time`] has returned `earlier`, rounded up by a
 /// tick. So it is never zero, which a geometric mean could not take.
 pub(crate) fn cpu_time_since(pid: u32, earlier: Duration) -> anyhow::Result<Duration> {
     Ok(cpu_time(pid)? - earlier + duration_of(1))
 }
 
-/// Returns the CPU ticks of each thread of a process, by thread id and name.
-pub(crate) fn thread_ticks(pid: u32) -> anyhow::Result<BTreeMap<String, u64>> {
+/// Returns the CPU time of the flushes and compactions of these processes.
+pub(crate) fn rocksdb_cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
+    let mut ticks = 0;
+
+    for pid in pids {
+        for stat in thread_files(*pid, "stat")? {
+            if let Some((_, name_and_rest)) = stat.split_once('(')
+                && name_and_rest.starts_with(ROCKSDB_THREAD_PREFIX)
+            {
+                ticks += cpu_ticks(&stat).unwrap_or(0);
+            }
+        }
+    }
+    Ok(duration_of(ticks))
+}
+
+/// Returns a file of each thread of a process. Skips the threads that end meanwhile.
+fn thread_files(pid: u32, name: &str) -> anyhow::Result<impl Iterator<Item = String>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
-    let stats = threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
-    let ticks = |stat: String| Some((stat[..=stat.rfind(')')?].to_owned(), cpu_ticks(&stat)?));
-    Ok(stats.filter_map(ticks).collect())
-}
 
-/// Returns the CPU time of the threads of a process whose names satisfy `is_counted`.
-pub(crate) fn cpu_time_of(pid: u32, is_counted: impl Fn(&str) -> bool) -> anyhow::Result<Duration> {
-    let threads = thread_ticks(pid)?.into_iter();
-    let counted = threads.filter(|(thread, _)| is_counted(thread_name(thread)));
-    Ok(duration_of(counted.map(|(_, ticks)| ticks).sum()))
-}
-
-/// Returns the name in a key of [`thread_ticks`].
-pub(crate) fn thread_name(thread: &str) -> &str {
-    thread.split(['(', ')']).nth(1).unwrap_or_default()
+    Ok(threads.filter_map(move |thread| fs::read_to_string(thread.path().join(name)).ok()))
 }
 
 fn duration_of(ticks: u64) -> Duration {
@@ -69,9 +76,7 @@ impl Counts {
             let cancelled_bytes = count_of(&io, "cancelled_write_bytes:");
             counts.written_bytes += count_of(&io, "write_bytes:").saturating_sub(cancelled_bytes);
 
-            for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
-                // A thread may end during the scan.
-                let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+            for status in thread_files(*pid, "status")? {
                 counts.context_switches += count_of(&status, "voluntary_ctxt_switches:");
                 counts.context_switches += count_of(&status, "nonvoluntary_ctxt_switches:");
             }
@@ -96,29 +101,19 @@ fn count_of(text: &str, name: &str) -> u64 {
 
 /// Waits until the RocksDB threads of these processes have been idle for a moment.
 pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
-    until_idle(pids, ROCKSDB_THREAD_PREFIX)
-}
+    let began = Instant::now();
+    let mut before = rocksdb_cpu_time(pids)?;
 
-/// Returns the CPU time of the flushes and compactions of a process.
-pub(crate) fn rocksdb_cpu_time(pid: u32) -> anyhow::Result<Duration> {
-    cpu_time_of(pid, |name| name.starts_with(ROCKSDB_THREAD_PREFIX))
-}
-
-/// Waits until the threads whose names start with `prefix` have been idle for a moment.
-pub(crate) fn until_idle(pids: &[u32], prefix: &str) -> anyhow::Result<()> {
-    let of = |pid: &u32| cpu_time_of(*pid, |name| name.starts_with(prefix));
-    let used = || pids.iter().map(of).sum::<anyhow::Result<Duration>>();
-    let (began, mut before) = (Instant::now(), used()?);
     loop {
         // Another process sends no notification, so poll its CPU time.
         std::thread::sleep(COMPACTION_PAUSE);
-        let now = used()?;
+        let now = rocksdb_cpu_time(pids)?;
         if std::mem::replace(&mut before, now) == now {
             return Ok(());
         }
         ensure!(
             began.elapsed() < COMPACTIONS_MAX,
-            "the {prefix} threads stay busy"
+            "the RocksDB threads stay busy"
         );
     }
 }

@@ -4,9 +4,7 @@
 //! its run ends.
 
 use std::io::{IsTerminal as _, Write as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 /// How often the line changes.
@@ -51,6 +49,15 @@ impl Progress {
         }
     }
 
+    /// Runs a set-up under the label `what`.
+    pub(crate) fn prepare<T>(
+        &self,
+        what: &str,
+        work: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        self.during(what, work, |_| "ready".to_owned())
+    }
+
     /// Runs `work` under the label `what`, then prints the summary that `outcome` returns.
     pub(crate) fn during<T>(
         &self,
@@ -59,9 +66,11 @@ impl Progress {
         outcome: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<T> {
         let started = Instant::now();
-        let ticker = (self.shown == Shown::Ticking).then(|| Ticker::start(what.to_owned()));
-        let result = work();
-        drop(ticker);
+        let result = match self.shown {
+            Shown::Ticking => with_ticker(what, work),
+            Shown::Lines | Shown::Nothing => work(),
+        };
+
         let seconds = started.elapsed().as_secs_f64();
         match &result {
             Ok(done) => self.say(&format!("  {what:<44} {seconds:5.1} s  {}", outcome(done))),
@@ -71,42 +80,23 @@ impl Progress {
     }
 }
 
-struct Ticker {
-    over: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
+/// Runs `work`, while another thread counts the seconds on the terminal.
+fn with_ticker<T>(what: &str, work: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
 
-impl Ticker {
-    fn start(what: String) -> Ticker {
-        let over = Arc::new(AtomicBool::new(false));
-        let seen = over.clone();
-        let started = Instant::now();
-        let thread = std::thread::Builder::new()
-            .name("bench-progress".to_owned())
-            .spawn(move || {
-                while !seen.load(Ordering::Relaxed) {
-                    let seconds = started.elapsed().as_secs_f64();
-                    let _ = write!(std::io::stderr(), "\r  {what:<44} {seconds:5.1} s ");
-                    let _ = std::io::stderr().flush();
-                    std::thread::park_timeout(TICK);
-                }
-                let _ = write!(std::io::stderr(), "\r\x1b[K");
-            });
-        Ticker {
-            over,
-            thread: thread.ok(),
-        }
-    }
-}
+    std::thread::scope(|scope| {
+        // Dropping the sender after the work ends the thread.
+        let (_sender, receiver) = channel::<()>();
 
-impl Drop for Ticker {
-    fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            let _ = thread.join();
-        }
-    }
+        scope.spawn(move || {
+            while receiver.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+                let seconds = started.elapsed().as_secs_f64();
+                let _ = write!(std::io::stderr(), "\r  {what:<44} {seconds:5.1} s ");
+            }
+            let _ = write!(std::io::stderr(), "\r\x1b[K");
+        });
+        work()
+    })
 }
 
 #[cfg(test)]

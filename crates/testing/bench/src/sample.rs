@@ -25,17 +25,20 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new() -> Recorder {
         let nanos = u64::try_from(LATENCY_MAX.as_nanos()).unwrap_or(u64::MAX);
-        // hdrhistogram accepts these bounds, so the fallback to its smallest histogram is never
-        // taken.
-        let latencies = Histogram::new_with_bounds(100, nanos, 2)
-            .or_else(|_| Histogram::new(1))
-            .unwrap_or_else(|_| unreachable!("one significant digit is allowed"));
         Recorder {
-            latencies,
+            latencies: Histogram::new_with_bounds(100, nanos, 2).expect("the bounds are valid"),
             ops: 0,
             items: 0,
             errors: 0,
             first_error: None,
+        }
+    }
+
+    /// Records an operation, which has returned a number of items or failed.
+    pub(crate) fn count(&mut self, latency: Duration, outcome: anyhow::Result<u64>) {
+        match outcome {
+            Ok(items) => self.done(latency, items),
+            Err(error) => self.failed(&error),
         }
     }
 
@@ -115,6 +118,17 @@ pub struct Sample {
 }
 
 impl Sample {
+    /// Returns the sample of a fixed amount of work, without latencies.
+    pub(crate) fn of_work(ops: u64, elapsed: Duration, server_cpu: Duration) -> Sample {
+        Sample {
+            seconds: elapsed.as_secs_f64(),
+            ops,
+            items: ops,
+            server_cpu_us: Some(server_cpu.as_secs_f64() * 1e6),
+            ..Sample::default()
+        }
+    }
+
     /// Returns the operations per second.
     pub(crate) fn ops_per_second(&self) -> f64 {
         per(self.ops as f64, self.seconds)
@@ -125,9 +139,10 @@ impl Sample {
         per(self.items as f64, self.seconds)
     }
 
-    /// Returns the server's CPU time per operation, in microseconds.
-    pub(crate) fn server_cpu_us_per_op(&self) -> Option<f64> {
-        self.server_cpu_us.map(|cpu| per(cpu, self.ops as f64))
+    /// Returns the server's CPU time per operation in microseconds, or NaN without a server.
+    pub(crate) fn server_cpu_us_per_op(&self) -> f64 {
+        self.server_cpu_us
+            .map_or(f64::NAN, |cpu| per(cpu, self.ops as f64))
     }
 
     /// Returns the median latency in microseconds.
@@ -204,7 +219,7 @@ mod tests {
         };
         assert_eq!(sample.ops_per_second(), 500.0);
         assert_eq!(sample.items_per_second(), 2500.0);
-        assert_eq!(sample.server_cpu_us_per_op(), Some(20.0));
+        assert_eq!(sample.server_cpu_us_per_op(), 20.0);
         assert!(sample.clone().clean().is_ok());
         let failed = Sample {
             errors: 1,

@@ -85,10 +85,7 @@ impl Worker {
             self.window.has_outcome.store(true, Ordering::Relaxed);
         }
 
-        match outcome {
-            Ok(items) => self.recorder.done(started.elapsed(), items),
-            Err(error) => self.recorder.failed(&error),
-        }
+        self.recorder.count(started.elapsed(), outcome);
     }
 }
 
@@ -116,7 +113,7 @@ impl Workers {
 }
 
 /// The CPU time of the server and the client at one moment.
-pub(crate) struct Meter {
+struct Meter {
     server: Option<u32>,
     at: Instant,
     server_cpu: Duration,
@@ -124,7 +121,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn start(server: Option<u32>) -> anyhow::Result<Meter> {
+    fn start(server: Option<u32>) -> anyhow::Result<Meter> {
         let server_cpu = server.map_or(Ok(Duration::ZERO), procfs::cpu_time)?;
         Ok(Meter {
             server,
@@ -144,7 +141,7 @@ impl Meter {
     }
 
     /// A sample that has everything but the counts.
-    pub(crate) fn stop(self) -> anyhow::Result<Sample> {
+    fn stop(self) -> anyhow::Result<Sample> {
         let micros = |spent: Duration| spent.as_secs_f64() * 1e6;
         let seconds = self.at.elapsed().as_secs_f64();
         let server_cpu_us = match self.server {

@@ -1,8 +1,9 @@
 //! The closed loop over gRPC: a fixed number of requests in flight, each followed by the next.
 
-use std::future::{Future, Ready, ready};
 use std::sync::Arc;
 use std::time::Instant;
+
+use tokio::task::yield_now;
 
 use crate::client::Connections;
 use crate::random::Random;
@@ -10,27 +11,9 @@ use crate::sample::Sample;
 use crate::window::{Timing, measure};
 
 /// Keeps `in_flight` operations running. `op` receives the worker number and its random number
-/// generator, and returns the number of items (rows, or 1).
-pub(crate) fn closed_loop<Op, Fut>(
-    connections: &Connections,
-    in_flight: usize,
-    timing: Timing,
-    server: Option<u32>,
-    op: Op,
-) -> anyhow::Result<Sample>
-where
-    Op: Fn(usize, &mut Random) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = anyhow::Result<u64>> + Send,
-{
-    let op = move |number, random: &mut Random| {
-        let done = op(number, random);
-        async { done.await.map(|items| (items, ready(()))) }
-    };
-    closed_loop_with_rest::<_, _, Ready<()>>(connections, in_flight, timing, server, op)
-}
-
-/// Like [`closed_loop`], but runs an untimed cleanup, such as a rollback, after each operation.
-pub(crate) fn closed_loop_with_rest<Op, Fut, Rest>(
+/// generator. It returns the number of items (rows, or 1) and an untimed cleanup, such as a
+/// rollback.
+pub(crate) fn closed_loop<Op, Fut, Rest>(
     connections: &Connections,
     in_flight: usize,
     timing: Timing,
@@ -58,7 +41,8 @@ where
                         }
                         Err(error) => {
                             worker.done(started, Err(error));
-                            yield_once().await;
+                            // A request that cannot be sent fails without blocking.
+                            yield_now().await;
                         }
                     }
                 }
@@ -66,18 +50,4 @@ where
         }
         Ok(())
     })
-}
-
-/// Yields to the other workers, because a request that cannot be sent fails without blocking.
-async fn yield_once() {
-    let mut yielded = false;
-    std::future::poll_fn(|cx| {
-        if yielded {
-            return std::task::Poll::Ready(());
-        }
-        yielded = true;
-        cx.waker().wake_by_ref();
-        std::task::Poll::Pending
-    })
-    .await;
 }

@@ -2,8 +2,6 @@
 //!
 //! The requests are built in advance, and of a response only its status and its length are parsed.
 //! So the load generator takes little of the CPU that it shares with the servers.
-//!
-//! A `runtime` must have a worker thread: a handle alone does not drive the sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,11 +12,11 @@ use futures::future::try_join_all;
 use memchr::memmem;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Runtime};
 
+use crate::lab::Load;
 use crate::random::Random;
-use crate::sample::Sample;
-use crate::window::{Timing, measure};
+use crate::window::{Worker, measure};
 
 /// Larger than any response of a load.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
@@ -89,25 +87,6 @@ fn response_length(received: &[u8]) -> anyhow::Result<Option<usize>> {
     Ok(Some(head_length + HEAD_END.len() + body_length))
 }
 
-/// Sends each of `requests` once.
-pub(crate) fn send_each(
-    runtime: &Handle,
-    servers: &[SocketAddr],
-    requests: &[Vec<u8>],
-) -> anyhow::Result<()> {
-    let send_share = async |number| {
-        let mut connection = Connection::open(servers, number).await?;
-
-        for request in requests.iter().skip(number).step_by(FILLING_CONNECTIONS) {
-            connection.exchange(request).await?;
-        }
-        anyhow::Ok(())
-    };
-
-    runtime.block_on(try_join_all((0..FILLING_CONNECTIONS).map(send_share)))?;
-    Ok(())
-}
-
 /// Sends `requests` one after the other, with a pause between them.
 pub(crate) async fn send_paced(
     server: SocketAddr,
@@ -123,36 +102,81 @@ pub(crate) async fn send_paced(
     Ok(())
 }
 
-/// Keeps `in_flight` random ones of `requests` running. The sample has the CPU of `server_pid`.
-pub(crate) fn run(
-    runtime: &Handle,
-    (servers, server_pid): (&[SocketAddr], Option<u32>),
-    requests: &Arc<Vec<Vec<u8>>>,
-    in_flight: usize,
-    timing: Timing,
-) -> anyhow::Result<Sample> {
-    measure(timing, server_pid, |workers| {
-        for number in 0..in_flight {
-            let mut connection = runtime.block_on(Connection::open(servers, number))?;
-            let mut worker = workers.worker();
-            let mut random = Random::fresh();
-            let requests = requests.clone();
+/// The client of some servers.
+pub(crate) struct Client {
+    /// It has a thread. The lab's has none, so it would not drive the sockets during a measurement.
+    pub(crate) event_loop: Runtime,
+    pub(crate) servers: Vec<SocketAddr>,
+    /// The process whose CPU time the samples have.
+    server_pid: Option<u32>,
+}
 
-            runtime.spawn(async move {
-                while worker.goes_on() {
-                    let request = &requests[random.below(requests.len() as u64) as usize];
-                    let started = Instant::now();
+impl Client {
+    pub(crate) fn new(servers: Vec<SocketAddr>, server_pid: Option<u32>) -> anyhow::Result<Client> {
+        let event_loop = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("bench-http")
+            .enable_all()
+            .build()?;
 
-                    let outcome = connection.exchange(request).await;
-                    let has_failed = outcome.is_err();
-                    worker.done(started, outcome.map(|()| 1));
+        Ok(Client {
+            event_loop,
+            servers,
+            server_pid,
+        })
+    }
 
-                    if has_failed {
-                        return;
-                    }
+    /// Sends each of `requests` once.
+    pub(crate) fn send_each(&self, requests: &[Vec<u8>]) -> anyhow::Result<()> {
+        let send_share = async |number| {
+            let mut connection = Connection::open(&self.servers, number).await?;
+
+            for request in requests.iter().skip(number).step_by(FILLING_CONNECTIONS) {
+                connection.exchange(request).await?;
+            }
+            anyhow::Ok(())
+        };
+
+        let shares = (0..FILLING_CONNECTIONS).map(send_share);
+        self.event_loop.block_on(try_join_all(shares)).map(drop)
+    }
+
+    /// Returns the load that keeps `in_flight` random ones of `requests` running.
+    pub(crate) fn load(&self, name: &str, requests: Vec<Vec<u8>>, in_flight: usize) -> Load<'_> {
+        let requests = Arc::new(requests);
+
+        Load::new(name.to_owned(), move |timing| {
+            measure(timing, self.server_pid, |workers| {
+                (0..in_flight)
+                    .try_for_each(|number| self.spawn(number, workers.worker(), requests.clone()))
+            })
+        })
+    }
+
+    fn spawn(
+        &self,
+        number: usize,
+        mut worker: Worker,
+        requests: Arc<Vec<Vec<u8>>>,
+    ) -> anyhow::Result<()> {
+        let connecting = Connection::open(&self.servers, number);
+        let mut connection = self.event_loop.block_on(connecting)?;
+        let mut random = Random::fresh();
+
+        self.event_loop.spawn(async move {
+            while worker.goes_on() {
+                let request = &requests[random.below(requests.len() as u64) as usize];
+                let started = Instant::now();
+
+                let outcome = connection.exchange(request).await;
+                let has_failed = outcome.is_err();
+                worker.done(started, outcome.map(|()| 1));
+
+                if has_failed {
+                    return;
                 }
-            });
-        }
+            }
+        });
         Ok(())
-    })
+    }
 }

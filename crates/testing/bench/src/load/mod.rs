@@ -7,7 +7,7 @@ mod checks;
 mod closed;
 pub(crate) mod http;
 mod open;
-mod program;
+pub(crate) mod program;
 mod rows;
 pub(crate) mod sql;
 mod stream;
@@ -19,9 +19,8 @@ pub(crate) use batched::{Batched, batched};
 pub(crate) use checks::{
     check_committed, check_kv_get, check_prewritten, check_raw_get, check_raw_put,
 };
-pub(crate) use closed::{closed_loop, closed_loop_with_rest};
-pub(crate) use open::{OpenLoop, open_loop};
-pub(crate) use program::Completed;
+pub(crate) use closed::closed_loop;
+pub(crate) use open::open_loop;
 pub(crate) use rows::scan_rows;
-pub(crate) use threads::threads;
+pub(crate) use threads::on_thread;
 pub(crate) use tso::timestamps;

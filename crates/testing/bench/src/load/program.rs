@@ -1,4 +1,4 @@
-//! Runs a published load generator, and reads the figures that it prints.
+//! Runs another program, such as a published load generator, and reads the figures that it prints.
 
 use std::process::{Command, Stdio};
 
@@ -32,7 +32,7 @@ impl Completed {
 }
 
 /// Runs a program to its end, and parses its standard output.
-pub(super) fn run<T>(
+pub(crate) fn run<T>(
     command: &mut Command,
     parse: impl FnOnce(&str) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {

@@ -16,19 +16,23 @@ const MICROS_PER_MILLI: f64 = 1000.0;
 /// sysbench on one table.
 pub(crate) struct Sysbench<'a> {
     pub(crate) program: &'a Path,
-    pub(crate) tidb: &'a Tidb,
     pub(crate) rows: u64,
 }
 
 impl Sysbench<'_> {
-    pub(crate) fn prepare(&self) -> anyhow::Result<()> {
-        let mut command = self.command("oltp_read_write");
+    pub(crate) fn prepare(&self, tidb: &Tidb) -> anyhow::Result<()> {
+        let mut command = self.command(tidb, "oltp_read_write");
         program::run(command.arg("prepare"), |_| Ok(()))
     }
 
     /// Runs that many transactions of a script such as `oltp_point_select`.
-    pub(crate) fn run(&self, script: &str, transactions: u64) -> anyhow::Result<Completed> {
-        let mut command = self.command(script);
+    pub(crate) fn run(
+        &self,
+        tidb: &Tidb,
+        script: &str,
+        transactions: u64,
+    ) -> anyhow::Result<Completed> {
+        let mut command = self.command(tidb, script);
         command.arg(format!("--threads={THREADS}"));
         command.arg(format!("--events={transactions}"));
         command.args(["--time=0", "--percentile=99", "--rand-type=uniform", "run"]);
@@ -41,7 +45,7 @@ impl Sysbench<'_> {
         })
     }
 
-    fn command(&self, script: &str) -> Command {
+    fn command(&self, tidb: &Tidb, script: &str) -> Command {
         let mut command = Command::new(self.program);
         command.args([
             script,
@@ -49,8 +53,8 @@ impl Sysbench<'_> {
             "--mysql-user=root",
             "--mysql-db=test",
         ]);
-        command.arg(format!("--mysql-host={}", self.tidb.address.ip()));
-        command.arg(format!("--mysql-port={}", self.tidb.address.port()));
+        command.arg(format!("--mysql-host={}", tidb.address.ip()));
+        command.arg(format!("--mysql-port={}", tidb.address.port()));
         command.arg(format!("--table-size={}", self.rows));
 
         // TiDB leaves gaps between generated ids, in which the scripts would find no rows.
@@ -62,14 +66,13 @@ impl Sysbench<'_> {
 /// TPC-C, as go-tpc runs it.
 pub(crate) struct Tpcc<'a> {
     pub(crate) program: &'a Path,
-    pub(crate) tidb: &'a Tidb,
     pub(crate) warehouses: u64,
 }
 
 impl Tpcc<'_> {
     /// Loads the tables. Its operations are the warehouses.
-    pub(crate) fn load(&self) -> anyhow::Result<Completed> {
-        let mut command = self.command("prepare");
+    pub(crate) fn load(&self, tidb: &Tidb) -> anyhow::Result<Completed> {
+        let mut command = self.command(tidb, "prepare");
 
         program::run(command.arg("--no-check"), |output| {
             anyhow::ensure!(!output.contains("failed"), "the load has failed");
@@ -77,21 +80,21 @@ impl Tpcc<'_> {
         })
     }
 
-    pub(crate) fn run(&self, transactions: u64) -> anyhow::Result<Completed> {
+    pub(crate) fn run(&self, tidb: &Tidb, transactions: u64) -> anyhow::Result<Completed> {
         // Each thread runs the same number.
         let transactions = transactions.next_multiple_of(TPCC_THREADS);
 
-        let mut command = self.command("run");
+        let mut command = self.command(tidb, "run");
         command.arg(format!("--count={transactions}"));
         program::run(&mut command, |output| parse_tpcc(output, transactions))
     }
 
-    fn command(&self, phase: &str) -> Command {
+    fn command(&self, tidb: &Tidb, phase: &str) -> Command {
         let mut command = Command::new(self.program);
         command.args(["tpcc", phase, "--db=tpcc"]);
-        command.arg(format!("--host={}", self.tidb.address.ip()));
-        command.arg(format!("--port={}", self.tidb.address.port()));
-        command.arg(format!("--statusPort={}", self.tidb.status_address.port()));
+        command.arg(format!("--host={}", tidb.address.ip()));
+        command.arg(format!("--port={}", tidb.address.port()));
+        command.arg(format!("--statusPort={}", tidb.status_address.port()));
         command.arg(format!("--warehouses={}", self.warehouses));
         command.arg(format!("--threads={TPCC_THREADS}"));
         command

@@ -6,8 +6,8 @@ use anyhow::ensure;
 use kvproto::pdpb;
 
 use super::stream::{Conversation, converse};
-use crate::client::Connections;
 use crate::sample::Sample;
+use crate::target::Pd;
 use crate::window::{Timing, measure};
 
 struct Timestamps {
@@ -51,24 +51,23 @@ impl Conversation for Timestamps {
 
 /// Keeps a request for `batch` timestamps in flight on each of `streams` streams.
 pub(crate) fn timestamps(
-    connections: &Connections,
+    pd: &Pd,
     streams: usize,
     batch: u32,
     timing: Timing,
-    server: Option<u32>,
-    cluster_id: u64,
+    server: u32,
 ) -> anyhow::Result<Sample> {
-    measure(timing, server, |workers| {
+    measure(timing, Some(server), |workers| {
         for number in 0..streams {
-            let client = pdpb::PdClient::new(connections.channel(number));
+            let client = pdpb::PdClient::new(pd.connections.channel(number));
             let (sink, responses) = client.tso()?;
             let talk = Timestamps {
-                cluster_id,
+                cluster_id: pd.cluster_id,
                 batch,
                 pending_slots: VecDeque::new(),
             };
             let worker = workers.worker();
-            connections.spawn(number, async move {
+            pd.connections.spawn(number, async move {
                 converse(talk, 1, worker, sink, responses).await;
             });
         }

@@ -1,7 +1,7 @@
 //! The plot: the comparison with TiKV, or else each result relative to its goal and the latency
 //! percentiles.
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use plotters::coord::Shift;
 use plotters::prelude::{
     ChartBuilder, Circle, Color as _, DrawingArea, EmptyElement, IntoDrawingArea as _,
@@ -48,12 +48,17 @@ pub(super) fn render(report: &Report) -> Result<String> {
 fn render_beside_tikv(rows: &[Row]) -> Result<String> {
     let height = rows.iter().map(height_of).sum::<u32>() + 2 * MARGIN;
 
+    svg_of(height, |root| draw_beside_tikv(root, rows))
+}
+
+/// Returns the SVG of a white area that `draw` fills.
+fn svg_of(height: u32, draw: impl FnOnce(&Area<'_>) -> Result<()>) -> Result<String> {
     let mut svg = String::new();
     {
         let root = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
-        root.fill(&WHITE).map_err(|error| failed(&error))?;
-        draw_beside_tikv(&root, rows)?;
-        root.present().map_err(|error| failed(&error))?;
+        root.fill(&WHITE)?;
+        draw(&root)?;
+        root.present()?;
     }
     Ok(svg)
 }
@@ -81,8 +86,7 @@ fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
         .caption(caption, TITLE)
         .margin(24)
         .x_label_area_size(30)
-        .build_cartesian_2d(left_end..right_end, 0.0..top)
-        .map_err(|error| failed(&error))?;
+        .build_cartesian_2d(left_end..right_end, 0.0..top)?;
     chart
         .configure_mesh()
         .disable_mesh()
@@ -90,8 +94,7 @@ fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
         .x_labels((right_end - left_end) as usize + 1)
         .x_label_formatter(&|position| format!("{}×", position.exp2()))
         .label_style(FONT)
-        .draw()
-        .map_err(|error| failed(&error))?;
+        .draw()?;
 
     let mut lines = vec![PathElement::new([(TIKV, 0.0), (TIKV, top)], GREY)];
     let mut dots = Vec::new();
@@ -103,7 +106,7 @@ fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
 
         let label = format!("{}: {}×", row.label, format_value(row.mean));
         let text = EmptyElement::at((left_end, level)) + Text::new(label, (0, 5), FONT);
-        chart.draw_series([text]).map_err(|error| failed(&error))?;
+        chart.draw_series([text])?;
 
         level -= f64::from(ROW - INTERVAL_ROW);
         for [low, result, high] in row.lines.iter().filter_map(positions_of) {
@@ -114,8 +117,8 @@ fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
         level -= f64::from(INTERVAL_ROW);
     }
 
-    chart.draw_series(lines).map_err(|error| failed(&error))?;
-    chart.draw_series(dots).map_err(|error| failed(&error))?;
+    chart.draw_series(lines)?;
+    chart.draw_series(dots)?;
     Ok(())
 }
 
@@ -143,22 +146,15 @@ fn render_goals(report: &Report) -> Result<String> {
         .collect();
     let bars = ROW * u32::try_from(goals.len().max(1)).unwrap_or(1) + 2 * MARGIN;
     let curves = if open.is_empty() { 0 } else { CURVES };
-    let mut svg = String::new();
-    {
-        let root = SVGBackend::with_string(&mut svg, (WIDTH, bars + curves)).into_drawing_area();
-        root.fill(&WHITE).map_err(|error| failed(&error))?;
+
+    svg_of(bars + curves, |root| {
         let (upper, lower) = root.split_vertically(bars);
         draw_bars(&upper, &goals)?;
         if !open.is_empty() {
             draw_curves(&lower, &open)?;
         }
-        root.present().map_err(|error| failed(&error))?;
-    }
-    Ok(svg)
-}
-
-fn failed(error: &dyn std::fmt::Display) -> anyhow::Error {
-    anyhow!("failed to draw the plot: {error}")
+        Ok(())
+    })
 }
 
 /// Draws one bar per goal, from the goal to the result. Better results extend to the right.
@@ -171,16 +167,14 @@ fn draw_bars(area: &Area<'_>, goals: &[(&Line, f64)]) -> Result<()> {
         )
         .margin(12)
         .x_label_area_size(30)
-        .build_cartesian_2d((ATTAINMENT_MIN..ATTAINMENT_MAX).log_scale(), 0.0..rows)
-        .map_err(|error| failed(&error))?;
+        .build_cartesian_2d((ATTAINMENT_MIN..ATTAINMENT_MAX).log_scale(), 0.0..rows)?;
     chart
         .configure_mesh()
         .disable_y_mesh()
         .disable_y_axis()
         .x_label_formatter(&|value| format!("{value:.1}"))
         .label_style(FONT)
-        .draw()
-        .map_err(|error| failed(&error))?;
+        .draw()?;
     for (at, (line, attainment)) in goals.iter().enumerate() {
         let bottom = rows - 1.0 - at as f64;
         let color = match line.verdict() {
@@ -193,11 +187,11 @@ fn draw_bars(area: &Area<'_>, goals: &[(&Line, f64)]) -> Result<()> {
         let bar = Rectangle::new(corners, color.mix(0.6).filled());
         let text =
             EmptyElement::at((ATTAINMENT_MIN, bottom + 0.72)) + Text::new(label, (6, 0), FONT);
-        chart.draw_series([bar]).map_err(|error| failed(&error))?;
-        chart.draw_series([text]).map_err(|error| failed(&error))?;
+        chart.draw_series([bar])?;
+        chart.draw_series([text])?;
     }
     let goal = PathElement::new([(1.0, 0.0), (1.0, rows)], RED.stroke_width(1));
-    chart.draw_series([goal]).map_err(|error| failed(&error))?;
+    chart.draw_series([goal])?;
     Ok(())
 }
 
@@ -219,26 +213,24 @@ fn draw_curves(area: &Area<'_>, runs: &[&Run]) -> Result<()> {
         .margin(12)
         .x_label_area_size(30)
         .y_label_area_size(60)
-        .build_cartesian_2d(0.2..3.6, (low..high.max(low * 2.0) * 1.3).log_scale())
-        .map_err(|error| failed(&error))?;
+        .build_cartesian_2d(0.2..3.6, (low..high.max(low * 2.0) * 1.3).log_scale())?;
     chart
         .configure_mesh()
         .x_label_formatter(&|x| format!("{:.4} %", 100.0 * (1.0 - 10f64.powf(-x))))
         .y_label_formatter(&|y| format_value(*y))
         .label_style(FONT)
-        .draw()
-        .map_err(|error| failed(&error))?;
+        .draw()?;
     for (run, color) in runs.iter().zip(PALETTE.iter().cycle()) {
         let points = points(run);
         let last = points.last().copied();
         let line = LineSeries::new(points.iter().copied(), color.stroke_width(2));
-        chart.draw_series(line).map_err(|error| failed(&error))?;
+        chart.draw_series(line)?;
         let dots = points.iter().map(|at| Circle::new(*at, 3, color.filled()));
-        chart.draw_series(dots).map_err(|error| failed(&error))?;
+        chart.draw_series(dots)?;
         if let Some(end) = last {
             let name = run.load.split(',').next().unwrap_or_default().to_owned();
             let text = EmptyElement::at(end) + Text::new(name, (8, -6), FONT);
-            chart.draw_series([text]).map_err(|error| failed(&error))?;
+            chart.draw_series([text])?;
         }
     }
     Ok(())

@@ -7,13 +7,11 @@
 use std::rc::Rc;
 
 use super::line::{Line, Target};
-use super::{loads, mode_loads};
+use super::loads;
 use crate::lab::{Lab, Load};
-use crate::load;
-use crate::random::Random;
 use crate::sample::Sample;
 use crate::sequential::Estimate;
-use crate::target::{CommandTimes, Tikv};
+use crate::target::{CommandTimes, Tikv, key};
 
 const SCENARIO: &str = "bulk-load";
 /// Clients that load at once.
@@ -21,7 +19,7 @@ const CLIENTS: usize = 8;
 
 pub(super) fn bulk_load(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let keys = lab.settings.bulk_keys;
-    let tikv = Rc::new(Tikv::start(&lab.tokio, &lab.env)?);
+    let tikv = Rc::new(Tikv::start(lab)?);
     let parallel = transactions(&tikv, CLIENTS, keys);
     let alone = transactions(&tikv, 1, keys);
     let goal = Target::AtMost(0.05);
@@ -56,9 +54,9 @@ fn watched(
     load: &Load<'_>,
     round: usize,
 ) -> anyhow::Result<(Sample, f64)> {
-    let before = tikv.command_times(&lab.tokio)?;
+    let before = tikv.command_times(lab)?;
     let sample = lab.in_round(SCENARIO, load, 'A', round)?;
-    let after = tikv.command_times(&lab.tokio)?;
+    let after = tikv.command_times(lab)?;
     Ok((sample, share_of_waits(before, after)))
 }
 
@@ -73,16 +71,14 @@ fn share_of_waits(before: CommandTimes, after: CommandTimes) -> f64 {
 
 /// Clients that write one transaction after the other, each in two requests.
 fn transactions(tikv: &Rc<Tikv>, clients: usize, keys: u64) -> Load<'static> {
-    let tikv = tikv.clone();
     let name = format!("transactions on {keys} keys, {clients} in flight");
-    Load::new(name, move |timing| {
-        let stubs = tikv.connections.stubs(kvproto::tikvpb::TikvClient::new);
-        let keyspace = tikv.keyspace.clone();
-        let op = move |number, random: &mut Random| {
-            let keys = mode_loads::some_keys(random, keys);
-            loads::transaction(stubs.clone(), number, keyspace.clone(), keys)
-        };
-        load::closed_loop(&tikv.connections, clients, timing, Some(tikv.pid()), op)
+
+    loads::closed(tikv, name, clients, move |client, keyspace, random| {
+        // The keys are adjacent, and no other transaction uses them.
+        let first = random.next();
+        let keys = (0..keys).map(|number| key(b'a', first.wrapping_add(number)));
+
+        loads::transaction(client.clone(), keyspace.clone(), keys.collect())
     })
 }
 

@@ -3,14 +3,14 @@
 //! The writes come from the `client` crate. The other loads count their timestamps up by
 //! themselves, and would commit below a resolved timestamp.
 
-use std::process::Command;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use client::{Client, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
 use tempfile::TempDir;
-use test_cluster::{ServerBuilder, TikvServer, binaries};
+use test_cluster::{ServerBuilder, TikvServer};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -19,7 +19,7 @@ use crate::lab::{Lab, Load};
 use crate::procfs;
 use crate::random::Random;
 use crate::sample::Sample;
-use crate::target::{BULK_ROW_BYTES, Tikv, Trio, VALUE_BYTES, key};
+use crate::target::{BULK_ROW_BYTES, Tikv, Trio, VALUE_BYTES, ctl, key};
 use crate::window::{Timing, measure};
 
 const WRITERS: usize = 64;
@@ -45,12 +45,12 @@ pub(super) struct Side {
 
 impl Side {
     pub(super) fn start(lab: &Lab, builder: ServerBuilder) -> anyhow::Result<Side> {
-        Side::of(Tikv::start_with_few_keys(&lab.tokio, &lab.env, builder)?)
+        Side::of(Tikv::start_with_few_keys(lab, builder)?)
     }
 
     fn of(tikv: Tikv) -> anyhow::Result<Side> {
         let runtime = Runtime::new()?;
-        let client = runtime.block_on(Client::connect(&tikv.pd_endpoints().join(",")))?;
+        let client = runtime.block_on(Client::connect(&tikv.server.pd_address().to_string()))?;
         Ok(Side {
             tikv,
             client,
@@ -88,7 +88,11 @@ impl Side {
 
     fn start_log(&self, destination: &TempDir) -> anyhow::Result<()> {
         let destination = destination.path().join("log").display().to_string();
-        self.tikv.ctl(&["log", "start", &destination])
+        ctl(
+            self.tikv.server.pd_address(),
+            &["log", "start", &destination],
+        )
+        .map(drop)
     }
 }
 
@@ -141,14 +145,10 @@ pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let mut compare = |name| {
         let what = format!("server CPU per write {name} ÷ without a subscriber");
         let line = Line::new("feed-cost", what).target(Target::AtMost(1.2));
-        let cpu = |sample: &Sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN);
+        let subscribed = ours.writes(name);
+        let alone = plain.writes("no subscriber");
 
-        lab.compare(
-            line,
-            &ours.writes(name),
-            &plain.writes("no subscriber"),
-            cpu,
-        )
+        lab.compare(line, &subscribed, &alone, Sample::server_cpu_us_per_op)
     };
 
     let reader = follow(&ours.runtime, ours.watch(WatchOptions::now())?, drop);
@@ -157,8 +157,8 @@ pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 
     // With the default interval, most flushes would fall between the measurements.
     let destination = TempDir::with_prefix("bench-log-")?;
-    ours.tikv
-        .ctl(&["config", "set", "log-backup.max-flush-interval=500ms"])?;
+    let setting = "log-backup.max-flush-interval=500ms";
+    ctl(ours.tikv.server.pd_address(), &["config", "set", setting])?;
     ours.start_log(&destination)?;
     let logged = compare("with a log backup")?;
 
@@ -167,10 +167,9 @@ pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 
 pub(super) fn idle(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let regions = lab.settings.amount(IDLE_REGIONS);
-    let trio = lab.progress.during(
+    let trio = lab.progress.prepare(
         "feed-idle: start three servers, and split their regions",
-        || Trio::start(&lab.tokio, &lab.env, regions as usize),
-        |_| "ready".to_owned(),
+        || Trio::start(lab, regions as usize),
     )?;
 
     // The idle periods are the measurement. The first lets earlier work end.
@@ -178,16 +177,16 @@ pub(super) fn idle(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         let window = lab.settings.timing.window;
         std::thread::sleep(lab.settings.settle);
 
-        let before: Duration = trio.cpu_times()?.iter().sum();
+        let before: Duration = trio.of_each(procfs::cpu_time)?.iter().sum();
         std::thread::sleep(window);
-        let after: Duration = trio.cpu_times()?.iter().sum();
+        let after: Duration = trio.of_each(procfs::cpu_time)?.iter().sum();
         anyhow::Ok((after - before).div_duration_f64(window) * 100.0)
     };
     let before_watch = percent_of_a_core()?;
 
     let runtime = Runtime::new()?;
     let watch = runtime.block_on(async {
-        let client = Client::connect(&trio.pd_endpoints().join(",")).await?;
+        let client = Client::connect(&trio.pd.to_string()).await?;
         let mut watch = client.watch(KeySpan::from(..), WatchOptions::now()).await?;
 
         until_position(&mut watch, client.timestamp().await?).await?;
@@ -219,17 +218,15 @@ pub(super) fn resume(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let missed_writes = lab.settings.amount(MISSED_WRITES);
 
     let load = || {
-        let tikv = Tikv::start(&lab.tokio, &lab.env)?;
+        let tikv = Tikv::start(lab)?;
         tikv.load_by_transactions(old_rows)?;
         procfs::until_compactions_end(&[tikv.pid()])?;
-        tikv.restarted(&lab.tokio, &lab.env)
+        tikv.restarted(lab)
     };
-    let side = Side::of(
-        lab.progress
-            .during("feed-resume: load the older data", load, |_| {
-                "ready".to_owned()
-            })?,
-    )?;
+    let tikv = lab
+        .progress
+        .prepare("feed-resume: load the older data", load)?;
+    let side = Side::of(tikv)?;
     let client = &side.client;
 
     // The missed writes are spread over all regions.
@@ -293,13 +290,13 @@ pub(super) fn log_age(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         window: lab.settings.timing.window * AGE_WINDOWS,
     };
     let end = Instant::now() + timing.window;
-    let pd_endpoints = side.tikv.pd_endpoints().join(",");
+    let pd = side.tikv.server.pd_address();
     let client = side.client.clone();
 
     let sampler = std::thread::spawn(move || {
         let mut age_max = Duration::ZERO;
         while Instant::now() < end {
-            let restorable = restorable_until(&pd_endpoints)?;
+            let restorable = restorable_until(pd)?;
             let now = futures::executor::block_on(client.timestamp())?;
 
             age_max = age_max.max(Duration::from_millis(
@@ -325,14 +322,10 @@ pub(super) fn log_age(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 }
 
 /// Returns the end of the window that the objects in the log's storage offer.
-fn restorable_until(pd_endpoints: &str) -> anyhow::Result<TimeStamp> {
-    let mut command = Command::new(binaries::tikv_ctl()?);
-    let output = command
-        .args(["--pd", pd_endpoints, "--json", "log", "status"])
-        .output()?;
-    ensure!(output.status.success(), "{output:?}");
+fn restorable_until(pd: SocketAddr) -> anyhow::Result<TimeStamp> {
+    let output = ctl(pd, &["--json", "log", "status"])?;
 
-    let status: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let status: serde_json::Value = serde_json::from_str(&output)?;
     let end = status["windows"][0]["to"]
         .as_str()
         .context("the log has no window")?;

@@ -87,7 +87,7 @@ fn without_warmup(lab: &Lab) -> Timing {
 /// These come from a server outside Valgrind, which runs one thread at a time.
 fn in_kernel(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
     let builder = TikvServer::builder().installed(program.to_owned());
-    let tikv = Rc::new(Tikv::start_with_few_keys(&lab.tokio, &lab.env, builder)?);
+    let tikv = Rc::new(Tikv::start_with_few_keys(lab, builder)?);
     let pid = tikv.pid();
 
     let mut counts = Vec::new();
@@ -114,10 +114,9 @@ fn in_kernel(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
 }
 
 fn in_user_space(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
-    let (callgrind, tikv) = lab.progress.during(
+    let (callgrind, tikv) = lab.progress.prepare(
         &format!("counts: start {} under callgrind", program.display()),
-        || Callgrind::start(&lab.tokio, &lab.env, program),
-        |_| "ready".to_owned(),
+        || Callgrind::start(lab, program),
     )?;
     let tikv = Rc::new(tikv);
     let timing = without_warmup(lab);

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use test_cluster::TikvServer;
+use test_cluster::{TikvServer, resident_bytes};
 
 use super::line::{Line, Target};
 use crate::lab::Lab;
+use crate::procfs;
 use crate::target::{Fault, Trio};
 
 /// Regions that are led by the server that is killed.
@@ -37,14 +38,13 @@ pub(super) fn failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 /// Measures how long regions are unavailable after a fault is injected into their leader.
 fn gaps_when(lab: &mut Lab, how: &str, fault: Fault) -> anyhow::Result<Vec<Line>> {
     const SCENARIO: &str = "failover";
-    let (tokio, env) = (&lab.tokio, &lab.env);
     let regions = lab.settings.amount(LED) as usize;
     let gaps = lab.progress.during(
         &format!("failover: start three servers, split regions; their leader is {how}"),
         || {
-            let mut trio = Trio::start(tokio, env, regions)?;
+            let mut trio = Trio::start(lab, regions)?;
             let (before, after) = (Duration::from_secs(2), Duration::from_secs(5));
-            trio.lose_leader(tokio, fault, WRITTEN_REGIONS, before, after)
+            trio.lose_leader(lab, fault, WRITTEN_REGIONS, before, after)
         },
         |gaps| format!("{} regions were written to", gaps.len()),
     )?;
@@ -64,13 +64,12 @@ fn gaps_when(lab: &mut Lab, how: &str, fault: Fault) -> anyhow::Result<Vec<Line>
 
 pub(super) fn rolling_restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     const SCENARIO: &str = "rolling-restart";
-    let (tokio, env) = (&lab.tokio, &lab.env);
     let regions = lab.settings.amount(RESTARTED) as usize;
     let (took, given_up) = lab.progress.during(
         "rolling-restart: start three servers, stop and start one after the other",
         || {
-            let mut trio = Trio::start(tokio, env, regions)?;
-            trio.restart_each(tokio, Duration::from_secs(5))
+            let mut trio = Trio::start(lab, regions)?;
+            trio.restart_each(lab, Duration::from_secs(5))
         },
         |(took, given_up)| format!("{} writes, {given_up} failed", took.len()),
     )?;
@@ -85,45 +84,40 @@ pub(super) fn rolling_restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 }
 
 pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    idle(lab, "idle-regions", IDLE, 0.5)
-}
-
-/// Measures idle regions. `cpu_goal` is a percentage of one core.
-fn idle(lab: &mut Lab, scenario: &str, regions: u64, cpu_goal: f64) -> anyhow::Result<Vec<Line>> {
-    let (tokio, env) = (&lab.tokio, &lab.env);
-    let regions = lab.settings.amount(regions) as usize;
+    const SCENARIO: &str = "idle-regions";
+    let regions = lab.settings.amount(IDLE) as usize;
     let few = 1 + lab.settings.amount(64) as usize;
     // By default the window exceeds the region heartbeat interval of 1 minute.
     let (settle, window) = (lab.settings.settle * 5, lab.settings.timing.window * 8);
     let (bytes, cpu, firsts, seconds) = lab.progress.during(
-        &format!("{scenario}: start three servers, split regions, let them idle"),
+        &format!("{SCENARIO}: start three servers, split regions, let them idle"),
         || {
             let rest = |trio: &Trio| {
                 // The idle period is part of the measurement.
                 std::thread::sleep(settle);
-                trio.resident_bytes()
+                trio.of_each(resident_bytes)
             };
-            let before = rest(&Trio::start(tokio, env, few)?)?;
-            let trio = Trio::start(tokio, env, regions)?;
+            let before = rest(&Trio::start(lab, few)?)?;
+            let trio = Trio::start(lab, regions)?;
             let after = rest(&trio)?;
             let grown = after.iter().zip(&before);
             let grown = grown.map(|(after, before)| after.saturating_sub(*before));
-            let bytes = grown.max().context("no servers")? as f64 / trio.regions() as f64;
-            let begun = trio.cpu_times()?;
+            let bytes = grown.max().context("no servers")? as f64 / regions as f64;
+            let begun = trio.of_each(procfs::cpu_time)?;
             // This sleep is the window in which the servers' CPU time is measured.
             std::thread::sleep(window);
-            let used = trio.cpu_times()?.into_iter().zip(begun);
+            let used = trio.of_each(procfs::cpu_time)?.into_iter().zip(begun);
             let used = used.map(|(after, before)| (after - before).as_secs_f64());
             let cpu = used.fold(0.0, f64::max) / window.as_secs_f64();
             let woken = WOKEN.min(regions / 2);
-            let firsts = trio.first_requests(0, woken)?;
-            let seconds = trio.first_requests(0, woken)?;
+            let firsts = trio.first_requests(woken)?;
+            let seconds = trio.first_requests(woken)?;
             Ok((bytes, cpu, firsts, seconds))
         },
         |(bytes, cpu, ..)| format!("{bytes:.0} bytes each, {:.2} % of a core", cpu * 100.0),
     )?;
     let line = |what: String, value, unit, goal| {
-        let line = Line::new(scenario, what).value(value, unit);
+        let line = Line::new(SCENARIO, what).value(value, unit);
         line.target(Target::AtMost(goal))
     };
     let ratio = |what: &str, first: Vec<Duration>, second: Vec<Duration>| {
@@ -140,7 +134,7 @@ fn idle(lab: &mut Lab, scenario: &str, regions: u64, cpu_goal: f64) -> anyhow::R
             ),
             cpu * 100.0,
             "%",
-            cpu_goal,
+            0.5,
         ),
         line(
             "memory per idle region".to_owned(),

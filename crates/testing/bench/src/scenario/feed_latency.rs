@@ -18,7 +18,7 @@ use super::change_feed::{KEYS, Side, follow, put, stop_following};
 use super::failover::quantile;
 use super::line::{Line, Target};
 use crate::lab::Lab;
-use crate::load::{OpenLoop, open_loop};
+use crate::load::open_loop;
 use crate::random::Random;
 use crate::target::VALUE_BYTES;
 use crate::window::Timing;
@@ -153,14 +153,6 @@ fn note_deliveries(event: &WatchEvent, writes: &Writes) {
 }
 
 fn write_at_rate(side: &Side, rate: f64, timing: Timing, writes: &Writes) -> anyhow::Result<()> {
-    let plan = OpenLoop {
-        rate,
-        timeout: Duration::from_secs(10),
-        granularity: Duration::from_millis(1),
-        timing,
-        server: Some(side.tikv.pid()),
-    };
-
     let write = |number: usize, random: &mut Random| {
         let number = number as u64;
         let key_number = random.below(KEYS);
@@ -188,6 +180,6 @@ fn write_at_rate(side: &Side, rate: f64, timing: Timing, writes: &Writes) -> any
         async move { task.await? }
     };
 
-    let outcome = open_loop(&side.tikv.connections, plan, write)?;
+    let outcome = open_loop(&side.tikv.connections, rate, timing, write)?;
     outcome.clean().map(drop)
 }

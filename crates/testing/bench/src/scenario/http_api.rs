@@ -1,7 +1,6 @@
 //! The HTTP API: gets and puts beside etcd's HTTP gateway, and what an idle watch costs.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -12,7 +11,7 @@ use serde_json::json;
 use test_cluster::{Cluster, EventStream, TikvServer, anonymous_bytes, request};
 
 use super::line::{Line, Target};
-use crate::lab::{Lab, Load};
+use crate::lab::Lab;
 use crate::load::http;
 use crate::procfs;
 use crate::random::Random;
@@ -74,37 +73,20 @@ fn requests(api: Api, kind: Kind, records: u64) -> Vec<Vec<u8>> {
 pub(super) fn throughput(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let records = lab.settings.amount(RECORDS);
 
-    // The lab's event loop has no thread, so it would not run the connections during a measurement.
-    let event_loop = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("bench-http")
-        .enable_io()
-        .build()
-        .context("failed to create the event loop")?;
-    let runtime = event_loop.handle();
-
     let cluster = lab.tokio.block_on(Cluster::start_with_api())?;
-    let ours = Vec::from_iter(cluster.servers.iter().map(TikvServer::api_address));
+    let addresses = cluster.servers.iter().map(TikvServer::api_address);
+    let ours = http::Client::new(addresses.collect(), None)?;
 
-    let program = lab.programs.etcd.clone();
-    let etcd = program.map(|program| Etcd::start_members(&program, &lab.env, NODES));
+    let program = lab.etcd.as_ref();
+    let etcd = program.map(|program| Etcd::start(lab, program, NODES));
     let etcd = etcd.transpose()?;
 
     let mut lines = Vec::new();
     for (name, kind) in [("puts", Kind::Put), ("gets", Kind::Get)] {
-        let load_of = |side: &str, api, endpoints: &[SocketAddr]| {
-            let endpoints = endpoints.to_vec();
-            let runtime = runtime.clone();
-
-            // A get of a missing key would be cheaper.
-            http::send_each(&runtime, &endpoints, &requests(api, Kind::Put, records))?;
-
-            let requests = Arc::new(requests(api, kind, records));
-            anyhow::Ok(Load::new(format!("{side}, {name}"), move |timing| {
-                http::run(&runtime, (&endpoints, None), &requests, IN_FLIGHT, timing)
-            }))
-        };
-        let our_load = load_of("HTTP API", Api::Ours, &ours)?;
+        // A get of a missing key would be cheaper, so each side gets its records first.
+        ours.send_each(&requests(Api::Ours, Kind::Put, records))?;
+        let our_requests = requests(Api::Ours, kind, records);
+        let our_load = ours.load(&format!("HTTP API, {name}"), our_requests, IN_FLIGHT);
 
         let what = format!("HTTP {name} on three nodes, {IN_FLIGHT} in flight");
         let Some(etcd) = &etcd else {
@@ -114,7 +96,11 @@ pub(super) fn throughput(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             continue;
         };
 
-        let etcd_load = load_of("etcd's gateway", Api::Etcd, &etcd.client_addresses)?;
+        let gateway = http::Client::new(etcd.client_addresses.clone(), None)?;
+        gateway.send_each(&requests(Api::Etcd, Kind::Put, records))?;
+        let etcd_requests = requests(Api::Etcd, kind, records);
+        let etcd_load = gateway.load(&format!("etcd's gateway, {name}"), etcd_requests, IN_FLIGHT);
+
         let line = Line::new(THROUGHPUT, format!("{what}, ÷ etcd's gateway"));
         let line = line.target(Target::AtLeast(THROUGHPUT_GOAL));
         lines.push(lab.compare(line, &our_load, &etcd_load, Sample::ops_per_second)?);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 use test_cluster::{Cluster, EventStream, TikvServer};
-use tokio::runtime::Builder;
 use txn_types::TimeStamp;
 
 use super::failover::quantile;
@@ -58,12 +57,8 @@ fn measure(lab: &Lab, line: Line, spread_secs: u64) -> anyhow::Result<Line> {
     let ttl_secs_min = lab.settings.amount(TTL_SECS_MIN).max(1);
 
     let cluster = lab.tokio.block_on(Cluster::start_with_api())?;
-    let servers = Vec::from_iter(cluster.servers.iter().map(TikvServer::api_address));
-    let event_loop = Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("bench-http")
-        .enable_all()
-        .build()?;
+    let addresses = cluster.servers.iter().map(TikvServer::api_address);
+    let client = http::Client::new(addresses.collect(), None)?;
 
     let put = |number: u64| {
         let ttl = ttl_secs_min + number % spread_secs;
@@ -76,12 +71,12 @@ fn measure(lab: &Lab, line: Line, spread_secs: u64) -> anyhow::Result<Line> {
     let puts = Vec::from_iter((0..count).map(put));
     let requests = Vec::from_iter(puts.chunks(KEYS_PER_REQUEST).map(request));
 
-    let watch = EventStream::open(servers[0], "/v1/watch?prefix=session/", None);
-    let watch = event_loop.block_on(watch)?;
-    let delays = event_loop.spawn(delays(watch, count));
+    let watch = EventStream::open(client.servers[0], "/v1/watch?prefix=session/", None);
+    let watch = client.event_loop.block_on(watch)?;
+    let delays = client.event_loop.spawn(delays(watch, count));
 
-    http::send_each(event_loop.handle(), &servers, &requests)?;
-    let delays = event_loop.block_on(delays)??;
+    client.send_each(&requests)?;
+    let delays = client.event_loop.block_on(delays)??;
 
     let seconds_at = |part| {
         quantile(delays.clone(), part)

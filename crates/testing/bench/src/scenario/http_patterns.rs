@@ -1,16 +1,14 @@
 //! What fenced writes and a queue cost over HTTP, on one server.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use serde_json::{Value, json};
 use test_cluster::TikvServer;
-use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use super::line::{Line, Target};
-use crate::lab::{Lab, Load};
+use crate::lab::Lab;
 use crate::load::http;
 use crate::sample::Sample;
 
@@ -30,50 +28,13 @@ const HEAD_READERS: usize = 8;
 const TURNOVER_INTERVAL: Duration = Duration::from_millis(10);
 const QUEUE_GOAL: f64 = 3.0;
 
-/// A server, and the event loop of its clients.
-struct Site {
-    event_loop: Runtime,
-    server: TikvServer,
-}
+/// Starts a server, and returns it with its client.
+fn start(lab: &Lab) -> anyhow::Result<(TikvServer, http::Client)> {
+    let builder = TikvServer::builder().with_api();
+    let server = lab.tokio.block_on(builder.start())?;
 
-impl Site {
-    fn start(lab: &Lab) -> anyhow::Result<Site> {
-        let event_loop = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("bench-http")
-            .enable_all()
-            .build()
-            .context("failed to create the event loop")?;
-
-        let server = lab
-            .tokio
-            .block_on(TikvServer::builder().with_api().start())?;
-        Ok(Site { event_loop, server })
-    }
-
-    fn send_each(&self, requests: &[Vec<u8>]) -> anyhow::Result<()> {
-        http::send_each(
-            self.event_loop.handle(),
-            &[self.server.api_address()],
-            requests,
-        )
-    }
-
-    fn load(&self, name: &str, requests: Vec<Vec<u8>>, in_flight: usize) -> Load<'_> {
-        let requests = Arc::new(requests);
-        let servers = [self.server.api_address()];
-
-        Load::new(name.to_owned(), move |timing| {
-            let pid = Some(self.server.pid());
-            http::run(
-                self.event_loop.handle(),
-                (&servers, pid),
-                &requests,
-                in_flight,
-                timing,
-            )
-        })
-    }
+    let client = http::Client::new(vec![server.api_address()], Some(server.pid()))?;
+    Ok((server, client))
 }
 
 fn transaction(body: &Value) -> Vec<u8> {
@@ -82,10 +43,6 @@ fn transaction(body: &Value) -> Vec<u8> {
 
 fn put(key: &str) -> Value {
     json!({ "put": { "key": key, "value": "x" } })
-}
-
-fn cpu_of(sample: &Sample) -> f64 {
-    sample.server_cpu_us_per_op().unwrap_or(f64::NAN)
 }
 
 /// Returns transactions that each compare one key and put another, or the same.
@@ -105,23 +62,23 @@ fn fenced_puts(count: u64, keys_of: impl Fn(u64) -> [String; 2]) -> Vec<Vec<u8>>
 
 pub(super) fn fencing(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let count = lab.settings.amount(FENCED_KEYS);
-    let site = Site::start(lab)?;
+    let (_server, client) = start(lab)?;
 
     let fence = |number| format!("fence/{number}");
     let work = |number| format!("job/{number}");
 
     let create =
         |number| transaction(&json!({ "success": [put(&fence(number)), put(&work(number))] }));
-    site.send_each(&Vec::from_iter((0..count).map(create)))?;
+    client.send_each(&Vec::from_iter((0..count).map(create)))?;
 
     let shared = fenced_puts(count, |number| [fence(0), work(number)]);
-    let shared = site.load("a shared key", shared, FENCED_WRITERS);
+    let shared = client.load("a shared key", shared, FENCED_WRITERS);
 
     let own = fenced_puts(count, |number| [fence(number), work(number)]);
-    let own = site.load("a key of its own", own, FENCED_WRITERS);
+    let own = client.load("a key of its own", own, FENCED_WRITERS);
 
     let written = fenced_puts(count, |number| [work(number), work(number)]);
-    let written = site.load("the key that it puts", written, FENCED_WRITERS);
+    let written = client.load("the key that it puts", written, FENCED_WRITERS);
 
     let line_against = |baseline| {
         Line::new(
@@ -130,14 +87,15 @@ pub(super) fn fencing(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         )
     };
     let with_goal = line_against("a key of its own").target(Target::AtMost(FENCING_GOAL));
+    let without_goal = line_against("the key that it puts");
 
     Ok(vec![
-        lab.compare(with_goal, &shared, &own, cpu_of)?,
+        lab.compare(with_goal, &shared, &own, Sample::server_cpu_us_per_op)?,
         lab.compare(
-            line_against("the key that it puts"),
+            without_goal,
             &shared,
             &written,
-            cpu_of,
+            Sample::server_cpu_us_per_op,
         )?,
     ])
 }
@@ -149,7 +107,7 @@ fn item_key(queue: &str, number: u64) -> String {
 /// Fills a queue through which `deleted` items have passed, and returns the task that keeps it in
 /// use. That ends only with an error.
 fn start_queue(
-    site: &Site,
+    client: &http::Client,
     queue: &'static str,
     deleted: u64,
 ) -> anyhow::Result<JoinHandle<anyhow::Result<()>>> {
@@ -160,27 +118,25 @@ fn start_queue(
     let delete = move |number| json!({ "delete": { "key": item_key(queue, number) } });
 
     let puts = (0..deleted + QUEUED_ITEMS).map(|number| put(&item_key(queue, number)));
-    site.send_each(&in_batches(puts.collect()))?;
-    site.send_each(&in_batches((0..deleted).map(delete).collect()))?;
+    client.send_each(&in_batches(puts.collect()))?;
+    client.send_each(&in_batches((0..deleted).map(delete).collect()))?;
 
     let turnover = (deleted..).map(move |head| {
         let operations = [put(&item_key(queue, head + QUEUED_ITEMS)), delete(head)];
         transaction(&json!({ "success": operations }))
     });
-    let server = site.server.api_address();
 
-    Ok(site
-        .event_loop
-        .spawn(http::send_paced(server, turnover, TURNOVER_INTERVAL)))
+    let sending = http::send_paced(client.servers[0], turnover, TURNOVER_INTERVAL);
+    Ok(client.event_loop.spawn(sending))
 }
 
 pub(super) fn queue(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let deleted = lab.settings.amount(DELETED_ITEMS);
-    let site = Site::start(lab)?;
+    let (_server, client) = start(lab)?;
 
     let users = [
-        start_queue(&site, "old", deleted)?,
-        start_queue(&site, "new", 0)?,
+        start_queue(&client, "old", deleted)?,
+        start_queue(&client, "new", 0)?,
     ];
 
     let read_head = |queue| {
@@ -192,14 +148,14 @@ pub(super) fn queue(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     };
 
     // The first scan pays for the deleted keys, as the consumers would have done bit by bit.
-    site.send_each(&read_head("old"))?;
+    client.send_each(&read_head("old"))?;
 
-    let old = site.load("an old queue", read_head("old"), HEAD_READERS);
-    let new = site.load("a new queue", read_head("new"), HEAD_READERS);
+    let old = client.load("an old queue", read_head("old"), HEAD_READERS);
+    let new = client.load("a new queue", read_head("new"), HEAD_READERS);
 
     let what = format!("CPU to read a queue's head after {deleted} deletions ÷ a new queue");
     let line = Line::new(QUEUE, what).target(Target::AtMost(QUEUE_GOAL));
-    let line = lab.compare(line, &old, &new, cpu_of)?;
+    let line = lab.compare(line, &old, &new, Sample::server_cpu_us_per_op)?;
 
     ensure!(
         !users.iter().any(JoinHandle::is_finished),

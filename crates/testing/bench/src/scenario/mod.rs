@@ -15,7 +15,6 @@ mod http_patterns;
 mod line;
 mod loads;
 mod lock_memory;
-mod mode_loads;
 mod modes;
 mod pushdown;
 mod reads;
@@ -27,7 +26,6 @@ mod rivals;
 mod security;
 mod service;
 mod sql;
-mod writes;
 mod ycsb;
 
 use anyhow::Context;
@@ -120,7 +118,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "txn",
         about: "optimistic transaction on one key against RawPut",
-        run: writes::txn,
+        run: modes::txn,
     },
     Scenario {
         name: "release-failover",

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, ensure};
 use futures::FutureExt as _;
 use kvproto::coprocessor::Response;
-use kvproto::tikvpb::TikvClient;
 use protobuf::Message as _;
 use tipb::{DAGRequest, SelectResponse};
 
@@ -15,7 +14,6 @@ use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
 use crate::load;
-use crate::random::Random;
 use crate::sample::Sample;
 use crate::target::lineitem::{self, index_key, row_key};
 use crate::target::{KEYS, Rocks, Tikv};
@@ -50,29 +48,24 @@ fn requests(
     plan: DAGRequest,
     ranges: Ranges,
     in_flight: usize,
-) -> Load<'static> {
-    let (tikv, Ranges { key, rows, all }) = (tikv.clone(), ranges);
-    Load::new(format!("{name}, {rows} rows a request"), move |timing| {
-        let (stubs, keyspace, plan) = (
-            tikv.connections.stubs(TikvClient::new),
-            tikv.keyspace.clone(),
-            plan.write_to_bytes()?,
-        );
-        let op = move |number, random: &mut Random| {
-            let first = random.below(all - rows);
-            let request = keyspace.coprocessor(&plan, [first, first + rows].map(key));
-            loads::response(loads::of(&stubs, number).coprocessor_async(&request))
-                .map(move |it| check(&it?, rows))
-        };
-        load::closed_loop(&tikv.connections, in_flight, timing, Some(tikv.pid()), op)
-    })
+) -> anyhow::Result<Load<'static>> {
+    let Ranges { key, rows, all } = ranges;
+    let name = format!("{name}, {rows} rows a request");
+    let plan = plan.write_to_bytes()?;
+
+    let load = loads::closed(tikv, name, in_flight, move |client, keyspace, random| {
+        let first = random.below(all - rows);
+        let request = keyspace.coprocessor(&plan, [first, first + rows].map(key));
+
+        let sent = client.coprocessor_async(&request);
+        loads::response(sent).map(move |response| check(&response?, rows))
+    });
+    Ok(load)
 }
 
 fn gets_beside_scans(lab: &mut Lab, tikv: &Rc<Tikv>, all: u64) -> anyhow::Result<Line> {
-    let (gets, client) = (
-        loads::kv_get(tikv, 4),
-        TikvClient::new(tikv.connections.channel(0)),
-    );
+    let gets = loads::kv_get(tikv, 4);
+    let client = tikv.client();
     let request = tikv
         .keyspace
         .coprocessor(&lineitem::q1().write_to_bytes()?, [0, all].map(row_key));
@@ -106,17 +99,15 @@ fn gets_beside_scans(lab: &mut Lab, tikv: &Rc<Tikv>, all: u64) -> anyhow::Result
 pub(super) fn coprocessor(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let (all, rocks) = (lab.settings.amount(1_000_000), Arc::new(Rocks::open()?));
     let start = || {
-        let (tikv, rows) = (
-            Tikv::start_loaded(&lab.tokio, &lab.env, KEYS)?,
-            (0..all).map(lineitem::row),
-        );
+        let tikv = Tikv::start_loaded(lab, KEYS)?;
+        let rows = (0..all).map(lineitem::row);
         rocks.load(rows.clone())?;
         tikv.write_rows(
             (0..all / 10)
                 .map(|it| (index_key(it), vec![b'0']))
                 .chain(rows),
         )?;
-        tikv.restarted(&lab.tokio, &lab.env).map(Rc::new)
+        tikv.restarted(lab).map(Rc::new)
     };
     let tikv = lab
         .progress
@@ -129,7 +120,7 @@ pub(super) fn coprocessor(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let mut lines = vec![gets_beside_scans(lab, &tikv, all)?];
     let iterator = Load::new("RocksDB iterator", |timing| {
         let (rocks, rows) = (rocks.clone(), all / 20);
-        load::threads(1, timing, move |_, random| {
+        load::on_thread(timing, move |random| {
             rocks.iterate(&row_key(random.below(all - rows)), rows)
         })
     });
@@ -143,17 +134,12 @@ pub(super) fn coprocessor(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             SCENARIO,
             format!("coprocessor rows/s ÷ bare RocksDB iterator: {name}"),
         );
-        let load = requests(
-            &tikv,
-            name,
-            plan,
-            Ranges {
-                key: row_key,
-                rows,
-                all,
-            },
-            1,
-        );
+        let ranges = Ranges {
+            key: row_key,
+            rows,
+            all,
+        };
+        let load = requests(&tikv, name, plan, ranges, 1)?;
         lines.push(lab.compare(
             line.target(Target::AtLeast(goal)),
             &load,
@@ -166,17 +152,16 @@ pub(super) fn coprocessor(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         rows: 10,
         all: all / 10,
     };
-    let index = requests(&tikv, "index range", lineitem::index_range(), ranges, 64);
+    let index = requests(&tikv, "index range", lineitem::index_range(), ranges, 64)?;
     let line = Line::new(
         SCENARIO,
         "server CPU of a unary 10-row index range request ÷ KvGet",
     );
-    let cpu = |it: &Sample| it.server_cpu_us_per_op().unwrap_or(f64::NAN);
     lines.push(lab.compare(
         line.target(Target::AtMost(2.0)),
         &index,
         &loads::kv_get(&tikv, 64),
-        cpu,
+        Sample::server_cpu_us_per_op,
     )?);
     Ok(lines)
 }

@@ -1,11 +1,14 @@
 //! Reads of cached values.
 
+use std::sync::Arc;
+
 use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
-use crate::load::Batched;
+use crate::load::{Batched, on_thread};
 use crate::sample::Sample;
 use crate::sequential::Estimate;
+use crate::target::Rocks;
 
 /// Unary requests in flight.
 const UNARY: usize = 64;
@@ -17,39 +20,41 @@ const SCANS: usize = 4;
 pub(super) fn batch_kv_get(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let tikv = lab.tikv()?;
     let unary = loads::kv_get(&tikv, UNARY);
-    against_unary(lab, "batch-kv-get", "KvGet", Batched::KvGet, &unary)
+    against_unary(lab, "batch-kv-get", Batched::KvGet, &unary)
 }
 
 pub(super) fn batch_raw_get(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let tikv = lab.tikv()?;
     let unary = loads::raw_get(&tikv, UNARY);
-    against_unary(lab, "batch-raw-get", "RawGet", Batched::RawGet, &unary)
+    against_unary(lab, "batch-raw-get", Batched::RawGet, &unary)
 }
 
 fn against_unary(
     lab: &mut Lab,
     scenario: &'static str,
-    what: &str,
     kind: Batched,
     unary: &Load<'_>,
 ) -> anyhow::Result<Vec<Line>> {
     let tikv = lab.tikv()?;
     let batched = loads::batched(&tikv, BATCHED, kind);
-    let what = format!("batched {what} throughput ({BATCHED} in flight) ÷ unary");
+    let what = format!("batched {kind:?} throughput ({BATCHED} in flight) ÷ unary");
     let line = Line::new(scenario, what).target(Target::AtLeast(4.0));
-    Ok(vec![lab.compare(
-        line,
-        &batched,
-        unary,
-        Sample::ops_per_second,
-    )?])
+
+    let line = lab.compare(line, &batched, unary, Sample::ops_per_second)?;
+    Ok(vec![line])
 }
 
 pub(super) fn kv_scan(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     const SCENARIO: &str = "kv-scan";
-    let (tikv, rocks) = (lab.tikv()?, lab.rocks()?);
+    let tikv = lab.tikv()?;
+    let rocks = Arc::new(Rocks::open()?);
+
     let scan = loads::kv_scan(&tikv, SCANS);
-    let iterator = loads::rocks_scan(&rocks, 1);
+    let iterator = Load::new("RocksDB iterator, 1 threads", |timing| {
+        let rocks = rocks.clone();
+        on_thread(timing, move |random| rocks.scan(random))
+    });
+
     let goal = Target::AtLeast(0.6);
     let mut per_core = Vec::new();
     let rows = lab.repeat(Some(goal), |lab, round| {

@@ -18,23 +18,18 @@ fn at_most(scenario: &str, what: impl Into<String>, goal: f64) -> Line {
     Line::new(scenario, what).target(Target::AtMost(goal))
 }
 
-fn cpu(sample: &Sample) -> f64 {
-    sample.server_cpu_us_per_op().unwrap_or(f64::NAN)
-}
-
 /// Batched gets, with the CPU time of all servers.
 fn gets(name: &str, tikv: &Rc<Tikv>, to: &Connections, keyspace: Keyspace) -> Load<'static> {
     let (tikv, to) = (tikv.clone(), to.clone());
     Load::new(format!("KvGet in BatchCommands, {name}"), move |timing| {
         let pids = tikv.cluster_pids();
-        let times = || pids.iter().map(|pid| procfs::cpu_time(*pid));
         let timing = Timing {
             warmup: Duration::ZERO,
             ..timing
         };
-        let before = times().sum::<anyhow::Result<Duration>>()?;
+        let before = procfs::total_cpu_time(&pids)?;
         let mut sample = load::batched(&to, IN_FLIGHT, timing, None, &keyspace, Batched::KvGet)?;
-        let used = times().sum::<anyhow::Result<Duration>>()? - before;
+        let used = procfs::total_cpu_time(&pids)? - before;
         sample.server_cpu_us = Some(used.as_secs_f64() * 1e6);
         Ok(sample)
     })
@@ -50,10 +45,10 @@ fn by_read_index(keyspace: &Keyspace) -> Keyspace {
 pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let tikv = Rc::new(lab.progress.during(
         "start three servers and load them",
-        || Tikv::start_three(&lab.tokio, &lab.env),
+        || Tikv::start_three(lab),
         |tikv| format!("the leader is pid {}", tikv.pid()),
     )?);
-    let (follower, keyspace) = tikv.follower(&lab.env)?;
+    let (follower, keyspace) = tikv.follower(lab)?;
     let leader = gets(
         "leader read",
         &tikv,
@@ -66,7 +61,8 @@ pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let compare = |(name, keyspace, goal)| {
         let what = format!("3 nodes: CPU of all servers per batched {name} ÷ leader read");
         let load = gets(name, &tikv, &follower, keyspace);
-        lab.compare(at_most("replica-reads", what, goal), &load, &leader, cpu)
+        let line = at_most("replica-reads", what, goal);
+        lab.compare(line, &load, &leader, Sample::server_cpu_us_per_op)
     };
     rows.into_iter().map(compare).collect()
 }
@@ -74,10 +70,9 @@ pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 pub(super) fn hot_range(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     const LENGTH: Duration = Duration::from_secs(60);
 
-    let on = (&lab.tokio, &lab.env);
     let spread = lab.progress.during(
         "hot-range: start three servers, read one range for a minute",
-        || Trio::start(on.0, on.1, 1)?.spread_hot_range(on, LENGTH),
+        || Trio::start(lab, 1)?.spread_hot_range(lab, LENGTH),
         |spread| format!("{} regions", spread.regions),
     )?;
 

@@ -15,16 +15,15 @@ pub(super) fn crash_under_load(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let bytes = lab.settings.amount(UNFLUSHED_BYTES);
 
     let crash = || {
-        let tikv = Tikv::start(&lab.tokio, &lab.env)?;
-        let parts = tikv.split(LOG_REGIONS)?;
-        parts.fill_with(&tikv, bytes, SMALL_VALUE_BYTES)?;
+        let tikv = Tikv::start(lab)?;
+        let regions = tikv.fill_regions(LOG_REGIONS, bytes, SMALL_VALUE_BYTES)?;
 
-        tikv.killed_and_restarted(&lab.tokio, &lab.env, &parts)
+        tikv.crash(lab, regions)
     };
-    let (_, all_serve) = lab.progress.during(
+    let all_serve = lab.progress.during(
         "crash-under-load: write small rows, kill the server, start it",
         crash,
-        |(_, all_serve)| format!("all regions serve after {all_serve:.1?}"),
+        |all_serve| format!("all regions serve after {all_serve:.1?}"),
     )?;
 
     let rows = bytes / SMALL_VALUE_BYTES;

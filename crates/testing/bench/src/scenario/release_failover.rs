@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use test_cluster::{ServerBuilder, TikvServer};
+use test_cluster::{ServerBuilder, TikvServer, resident_bytes};
 
 use super::failover::{LED, WRITTEN_REGIONS, quantile};
 use super::line::Line;
@@ -35,16 +35,20 @@ pub(super) fn release_failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 
 /// Returns the memory of three idle servers in MiB, and their median failover time in ms.
 fn idle_then_failover(lab: &Lab, server: &dyn Fn() -> ServerBuilder) -> anyhow::Result<[f64; 2]> {
-    let (tokio, settings) = (&lab.tokio, lab.settings);
+    let regions = lab.settings.amount(LED) as usize;
+    let before = Duration::from_secs(1);
+    let after = Duration::from_secs(2);
+
     lab.progress.during(
         "release-failover: start three servers, let them idle, kill the leader",
         || {
-            let mut trio = Trio::start_of(tokio, &lab.env, settings.amount(LED) as usize, server)?;
+            let mut trio = Trio::start_of(lab, regions, server)?;
+
             // The idle period is part of the measurement.
-            std::thread::sleep(settings.settle);
-            let bytes: u64 = trio.resident_bytes()?.iter().sum();
-            let (before, after) = (Duration::from_secs(1), Duration::from_secs(2));
-            let gaps = trio.lose_leader(tokio, TikvServer::kill, WRITTEN_REGIONS, before, after)?;
+            std::thread::sleep(lab.settings.settle);
+            let bytes: u64 = trio.of_each(resident_bytes)?.iter().sum();
+
+            let gaps = trio.lose_leader(lab, TikvServer::kill, WRITTEN_REGIONS, before, after)?;
             let gap = quantile(gaps, 0.5).context("no regions")?;
             Ok([bytes as f64 / 1_048_576.0, gap.as_secs_f64() * 1e3])
         },

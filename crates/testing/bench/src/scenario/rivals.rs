@@ -7,9 +7,9 @@ use anyhow::Context as _;
 
 use super::line::{Line, Target};
 use crate::lab::{Lab, Settings, summary};
-use crate::load::Completed;
+use crate::load::program::Completed;
 use crate::procfs::{self, Counts};
-use crate::sample::{Percentiles, Sample};
+use crate::sample::Sample;
 use crate::sequential::Estimate;
 use crate::target::{Build, Stores};
 
@@ -125,8 +125,7 @@ pub(super) fn start_both<T>(
 
     let what = format!("start this build and {}", rival.name);
     let start_all = || builds.try_map(|build| start(build));
-    lab.progress
-        .during(&what, start_all, |_| "ready".to_owned())
+    lab.progress.prepare(&what, start_all)
 }
 
 /// What a cluster has spent on some work.
@@ -148,13 +147,13 @@ impl Cost {
 
         let background_before = stores.take_background_cpu()?;
         let counts_before = Counts::of(&pids)?;
-        let cpu_before = stores.cpu_time()?;
+        let cpu_before = procfs::total_cpu_time(&pids)?;
         let began = Instant::now();
 
         let completed = work()?;
 
         let elapsed = began.elapsed();
-        let cpu_during = stores.cpu_time()? - cpu_before;
+        let cpu_during = procfs::total_cpu_time(&pids)? - cpu_before;
         let background_during = stores.take_background_cpu()?;
         let switches = Counts::of(&pids)?.since(counts_before).context_switches;
 
@@ -168,17 +167,10 @@ impl Cost {
             context_switches: switches,
             ..Counts::of(&pids)?.since(counts_before)
         };
-        let sample = Sample {
-            seconds: elapsed.as_secs_f64(),
-            ops: completed.ops,
-            items: completed.ops,
-            server_cpu_us: Some((cpu_during + cpu_outside).as_secs_f64() * 1e6),
-            latency_us: Percentiles {
-                p99: completed.p99_us,
-                ..Percentiles::default()
-            },
-            ..Sample::default()
-        };
+
+        let mut sample = Sample::of_work(completed.ops, elapsed, cpu_during + cpu_outside);
+        sample.latency_us.p99 = completed.p99_us;
+
         Ok(Cost {
             sample,
             counts,

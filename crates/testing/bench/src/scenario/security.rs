@@ -5,7 +5,7 @@
 //! sides do the same operations at the same time, and start each workload with compacted data.
 //! Otherwise one side has more SSTs to search, or compacts a round later than the other.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::ensure;
 use client::Client;
@@ -115,9 +115,7 @@ impl Plan {
             Ok(Both { ours, rival })
         };
         let what = format!("{SCENARIO}: start and load two servers for {}", self.label);
-        let sides = lab
-            .progress
-            .during(&what, start_both, |_| "ready".to_owned())?;
+        let sides = lab.progress.prepare(&what, start_both)?;
 
         let mut lines = Vec::new();
         for workload in WORKLOADS {
@@ -148,7 +146,7 @@ impl Plan {
 }
 
 fn cpu_ratio(samples: &Both<Sample>) -> f64 {
-    samples.ratio(|sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN))
+    samples.ratio(Sample::server_cpu_us_per_op)
 }
 
 async fn load(client: &Client, records: u64) -> anyhow::Result<()> {
@@ -194,21 +192,14 @@ impl Round {
             outcome?;
         }
 
-        let seconds = began.elapsed().as_secs_f64();
+        let elapsed = began.elapsed();
         procfs::until_compactions_end(&pids)?;
         let after = cpu_times()?;
 
         let ops = self.ops_per_task * TASKS;
-        let sample = |cpu_time: Duration| Sample {
-            seconds,
-            ops,
-            items: ops,
-            server_cpu_us: Some(cpu_time.as_secs_f64() * 1e6),
-            ..Sample::default()
-        };
         Ok(Both {
-            ours: sample(after.ours - before.ours),
-            rival: sample(after.rival - before.rival),
+            ours: Sample::of_work(ops, elapsed, after.ours - before.ours),
+            rival: Sample::of_work(ops, elapsed, after.rival - before.rival),
         })
     }
 

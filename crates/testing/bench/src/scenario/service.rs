@@ -19,11 +19,11 @@ const TSO_BATCH: u32 = 256;
 /// while the value still changes.
 fn settled_bytes(tikv: &Tikv, settle: Duration) -> anyhow::Result<u64> {
     let begin = Instant::now();
-    let mut last = tikv.resident_bytes()?;
+    let mut last = tikv.server.resident_bytes()?;
     loop {
         // The idle period is part of the measurement. The loop ends after at most 3 × `settle`.
         std::thread::sleep(settle / 5);
-        let now = tikv.resident_bytes()?;
+        let now = tikv.server.resident_bytes()?;
         let calm = now.abs_diff(last) <= last / 200;
         if (calm && begin.elapsed() >= settle) || begin.elapsed() >= 3 * settle {
             return Ok(now);
@@ -44,12 +44,11 @@ pub(super) fn idle_server(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let settle = lab.settings.settle;
     let (mut sizes, mut times) = (Vec::new(), Vec::new());
     for _ in 0..lab.settings.starts {
-        let (tokio, env) = (&lab.tokio, &lab.env);
         let (bytes, ready) = lab.progress.during(
             "idle-server: start",
             || {
-                let tikv = Tikv::start(tokio, env)?;
-                Ok((settled_bytes(&tikv, settle)?, tikv.ready_after()))
+                let tikv = Tikv::start(lab)?;
+                Ok((settled_bytes(&tikv, settle)?, tikv.server.ready_after()))
             },
             |(bytes, ready)| {
                 let mib = *bytes as f64 / MIB;

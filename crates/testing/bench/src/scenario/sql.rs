@@ -24,14 +24,6 @@ struct Database {
     stores: Stores,
 }
 
-fn start_both(lab: &Lab, rival: &Rival, tidb_program: &Path) -> anyhow::Result<Both<Database>> {
-    rivals::start_both(lab, rival, |build| {
-        let stores = Stores::start(&lab.tokio, build, Layout::Automatic, BLOCK_CACHE_MIB)?;
-        let tidb = Tidb::start(tidb_program, stores.pd())?;
-        Ok(Database { tidb, stores })
-    })
-}
-
 /// Calls `measure` with the program in `variable`, and new databases for each rival.
 fn with_databases(
     lab: &mut Lab,
@@ -46,7 +38,12 @@ fn with_databases(
     };
 
     rivals::against_each(scenario, |rival| {
-        let sides = start_both(lab, rival, &tidb_program)?;
+        let sides = rivals::start_both(lab, rival, |build| {
+            let stores = Stores::start(&lab.tokio, build, Layout::Automatic, BLOCK_CACHE_MIB)?;
+            let tidb = Tidb::start(&tidb_program, stores.pd())?;
+            Ok(Database { tidb, stores })
+        })?;
+
         measure(lab, &program, rival, &sides)
     })
 }
@@ -66,14 +63,10 @@ fn compare_sysbench(
     sides: &Both<Database>,
 ) -> anyhow::Result<Vec<Line>> {
     let rows = scaled(lab.settings, 50_000);
+    let sysbench = Sysbench { program, rows };
 
     sides.try_map(|Database { tidb, stores }| {
-        Sysbench {
-            program,
-            tidb,
-            rows,
-        }
-        .prepare()?;
+        sysbench.prepare(tidb)?;
         procfs::until_compactions_end(&stores.pids())
     })?;
 
@@ -85,14 +78,7 @@ fn compare_sysbench(
             scenario: "sysbench",
             name: &format!("sysbench {script}"),
             stores: |database: &Database| &database.stores,
-            run: &|Database { tidb, .. }, _| {
-                Sysbench {
-                    program,
-                    tidb,
-                    rows,
-                }
-                .run(script, transactions)
-            },
+            run: &|database, _| sysbench.run(&database.tidb, script, transactions),
         };
         lines.push(work.compare(lab, sides, rival, EFFICIENCY_GOAL)?.line);
     }
@@ -107,19 +93,16 @@ fn compare_tpcc(
 ) -> anyhow::Result<Vec<Line>> {
     let warehouses = scaled(lab.settings, 1).max(1);
     let transactions = scaled(lab.settings, TPCC_TRANSACTIONS);
+    let tpcc = Tpcc {
+        program,
+        warehouses,
+    };
 
     let load = Work {
         scenario: "tpcc",
         name: "TPC-C load",
         stores: |database: &Database| &database.stores,
-        run: &|Database { tidb, .. }, _| {
-            Tpcc {
-                program,
-                tidb,
-                warehouses,
-            }
-            .load()
-        },
+        run: &|database, _| tpcc.load(&database.tidb),
     };
     let costs = load.round(lab, sides, 1)?;
 
@@ -138,14 +121,7 @@ fn compare_tpcc(
 
     let run = Work {
         name: "TPC-C",
-        run: &|Database { tidb, .. }, _| {
-            Tpcc {
-                program,
-                tidb,
-                warehouses,
-            }
-            .run(transactions)
-        },
+        run: &|database: &Database, _| tpcc.run(&database.tidb, transactions),
         ..load
     };
     let comparison = run.compare(lab, sides, rival, EFFICIENCY_GOAL)?;

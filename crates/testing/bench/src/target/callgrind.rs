@@ -2,16 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::process::Command;
 
-use anyhow::{Context as _, ensure};
-use grpcio::Environment;
+use anyhow::Context as _;
 use tempfile::TempDir;
 use test_cluster::TikvServer;
-use tokio::runtime::Runtime;
 
 use super::tikv::Tikv;
+use crate::lab::Lab;
+use crate::load::program;
 
 /// Valgrind's options must precede the server's path, and the server's flags follow it.
 const LAUNCHER: &str = r#"exec valgrind --tool=callgrind --quiet --compress-strings=no \
@@ -52,11 +51,7 @@ impl Callgrind {
     }
 
     /// Starts `program` as a standalone server with a few keys.
-    pub(crate) fn start(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        program: &Path,
-    ) -> anyhow::Result<(Callgrind, Tikv)> {
+    pub(crate) fn start(lab: &Lab, program: &Path) -> anyhow::Result<(Callgrind, Tikv)> {
         let dumps = TempDir::with_prefix("bench-callgrind-")?;
         let script = dumps.path().join("launcher");
         fs::write(&script, LAUNCHER)?;
@@ -69,7 +64,7 @@ impl Callgrind {
         let builder = TikvServer::builder()
             .program(PathBuf::from("sh"), script)
             .environment(variables);
-        let tikv = Tikv::start_with_few_keys(tokio, env, builder)?;
+        let tikv = Tikv::start_with_few_keys(lab, builder)?;
 
         let pid = tikv.pid();
         Ok((Callgrind { pid, dumps }, tikv))
@@ -101,10 +96,7 @@ impl Callgrind {
         let mut vgdb = Command::new("vgdb");
         vgdb.arg(format!("--pid={}", self.pid)).arg(command);
 
-        let output = vgdb.stdin(Stdio::null()).output().context("run vgdb")?;
-        let reason = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "vgdb {command}: {reason}");
-        Ok(())
+        program::run(&mut vgdb, |_| Ok(()))
     }
 }
 

@@ -1,31 +1,22 @@
 //! etcd with its default configuration: one or more members, each with its own data directory.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use grpcio::{CallOption, Environment};
+use grpcio::CallOption;
 use kvproto::etcdserverpb::{KvClient, PutRequest};
 use tempfile::TempDir;
 use test_cluster::{Process, free_address};
 
-use super::keyspace::{KEYS, VALUE_BYTES, key};
 use super::ready::ready;
 use crate::client::connect;
-use crate::random::Random;
+use crate::lab::Lab;
 
 /// A cluster starts within a second or two.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The name and addresses of a cluster member.
-struct Member {
-    name: String,
-    client: SocketAddr,
-    peer: String,
-}
 
 /// A running etcd. Dropping it kills it and removes its data.
 pub(crate) struct Etcd {
@@ -37,72 +28,51 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Starts a cluster with the given number of members.
-    pub(crate) fn start_members(
-        program: &Path,
-        env: &Arc<Environment>,
-        count: usize,
-    ) -> anyhow::Result<Etcd> {
+    pub(crate) fn start(lab: &Lab, program: &Path, count: usize) -> anyhow::Result<Etcd> {
         let home = TempDir::with_prefix("bench-etcd-").context("failed to create a directory")?;
-        let members = (0..count).map(|number| Member {
-            name: format!("bench{number}"),
-            client: free_address(),
-            peer: format!("http://{}", free_address()),
-        });
-        let members: Vec<_> = members.collect();
-        let cluster = members
-            .iter()
-            .map(|member| format!("{}={}", member.name, member.peer));
-        let cluster = cluster.collect::<Vec<_>>().join(",");
+        let client_addresses = Vec::from_iter((0..count).map(|_| free_address()));
+        let peer_urls = Vec::from_iter((0..count).map(|_| format!("http://{}", free_address())));
+
+        let members = (0..count).map(|number| format!("bench{number}={}", peer_urls[number]));
+        let initial_cluster = Vec::from_iter(members).join(",");
+
         let mut processes = Vec::new();
-        for member in &members {
-            processes.push(member.spawn(program, home.path(), &cluster)?);
+        for (number, (address, peer_url)) in client_addresses.iter().zip(&peer_urls).enumerate() {
+            let data = home.path().join(format!("bench{number}"));
+
+            let mut command = Command::new(program);
+            command.arg(format!("--name=bench{number}"));
+            command.arg(format!("--data-dir={}", data.display()));
+            command.arg(format!("--listen-client-urls=http://{address}"));
+            command.arg(format!("--advertise-client-urls=http://{address}"));
+            command.arg(format!("--listen-peer-urls={peer_url}"));
+            command.arg(format!("--initial-advertise-peer-urls={peer_url}"));
+            command.arg(format!("--initial-cluster={initial_cluster}"));
+
+            // The default backend quota would end a long run.
+            command.arg(format!("--quota-backend-bytes={}", 8u64 << 30));
+
+            let log = data.with_extension("log");
+            processes.push(Process::spawn_command("etcd", command, &log)?);
         }
 
-        for (member, process) in members.iter().zip(&mut processes) {
-            let client = KvClient::new(connect(env, &member.client.to_string()));
+        // A member serves once it can commit a write.
+        let mut probe = PutRequest::default();
+        probe.set_key(b"ready".to_vec());
+
+        for (address, process) in client_addresses.iter().zip(&mut processes) {
+            let client = KvClient::new(connect(&lab.env, *address));
 
             ready("etcd", process, START_TIMEOUT, || {
                 let brief = CallOption::default().timeout(Duration::from_secs(1));
-                Ok(client.put_opt(&put(&mut Random::new(0)), brief)?)
+                Ok(client.put_opt(&probe, brief)?)
             })?;
         }
 
         Ok(Etcd {
             _processes: processes,
             _home: home,
-            client_addresses: members.iter().map(|member| member.client).collect(),
+            client_addresses,
         })
     }
-}
-
-impl Member {
-    fn spawn(&self, program: &Path, home: &Path, cluster: &str) -> anyhow::Result<Process> {
-        let url = format!("http://{}", self.client);
-        let data = home.join(&self.name);
-        fs::create_dir(&data)?;
-        let arguments = [
-            ("--name", self.name.clone()),
-            ("--data-dir", data.display().to_string()),
-            ("--listen-client-urls", url.clone()),
-            ("--advertise-client-urls", url),
-            ("--listen-peer-urls", self.peer.clone()),
-            ("--initial-advertise-peer-urls", self.peer.clone()),
-            ("--initial-cluster", cluster.to_owned()),
-            // The default backend quota would end a long run.
-            ("--quota-backend-bytes", (8u64 << 30).to_string()),
-        ]
-        .into_iter()
-        .flat_map(|(flag, value)| [flag.to_owned(), value])
-        .collect::<Vec<_>>();
-        let log = home.join(format!("{}.log", self.name));
-        Process::spawn("etcd", program, &arguments, &log)
-    }
-}
-
-/// Builds a put with the same key and value size as RawPut.
-fn put(random: &mut Random) -> PutRequest {
-    let mut request = PutRequest::default();
-    request.set_key(key(b'p', random.below(KEYS)));
-    request.set_value(random.bytes(VALUE_BYTES));
-    request
 }

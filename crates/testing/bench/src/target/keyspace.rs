@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvproto::{kvrpcpb, metapb};
 
+use super::regions;
 use crate::random::Random;
 
 /// The default number of keys. They fit into every cache, so reads hit cached values.
@@ -29,7 +30,7 @@ pub(crate) fn key(prefix: u8, number: u64) -> Vec<u8> {
 #[derive(Clone)]
 pub(crate) struct Keyspace {
     context: Arc<kvrpcpb::Context>,
-    value: Arc<Vec<u8>>,
+    pub(super) value: Arc<Vec<u8>>,
     /// The number of keys in each family of the initial data.
     pub(super) keys: u64,
     /// The timestamp of reads.
@@ -39,12 +40,8 @@ pub(crate) struct Keyspace {
 
 impl Keyspace {
     pub(crate) fn new(region: &metapb::Region, peer: metapb::Peer, now: u64) -> Keyspace {
-        let mut context = kvrpcpb::Context::default();
-        context.set_region_id(region.get_id());
-        context.set_region_epoch(region.get_region_epoch().clone());
-        context.set_peer(peer);
         Keyspace {
-            context: Arc::new(context),
+            context: Arc::new(regions::context(region, &peer)),
             value: Arc::new(Random::new(0).bytes(VALUE_BYTES)),
             keys: KEYS,
             read_ts: now,
@@ -105,19 +102,6 @@ impl Keyspace {
         request.set_context(self.context());
         request.set_key(key(b'p', random.below(self.keys)));
         request.set_value(self.value.to_vec());
-        request
-    }
-
-    /// `count` keys from `first` on, for loading.
-    pub(crate) fn raw_batch_put(&self, first: u64, count: u64) -> kvrpcpb::RawBatchPutRequest {
-        let mut request = kvrpcpb::RawBatchPutRequest::default();
-        request.set_context(self.context());
-        for number in first..first + count {
-            let mut pair = kvrpcpb::KvPair::default();
-            pair.set_key(key(b'r', number));
-            pair.set_value(Random::new(number).bytes(VALUE_BYTES));
-            request.mut_pairs().push(pair);
-        }
         request
     }
 

@@ -1,6 +1,7 @@
 //! Requests for 1PC and pessimistic transactions.
 
-use kvproto::kvrpcpb::{self};
+use kvproto::kvrpcpb;
+use test_tools::requests;
 
 use super::keyspace::{Keyspace, LOCK_TTL_MS};
 
@@ -42,20 +43,11 @@ impl Keyspace {
         &self,
         lock: &kvrpcpb::PessimisticLockRequest,
     ) -> kvrpcpb::PessimisticRollbackRequest {
-        let mut request = kvrpcpb::PessimisticRollbackRequest::default();
-        request.set_context(self.context());
-        request.set_start_version(lock.get_start_version());
-        request.set_for_update_ts(lock.get_for_update_ts());
-        request.mut_keys().push(lock.get_primary_lock().to_vec());
-        request
-    }
+        let keys = [lock.get_primary_lock()];
 
-    /// Builds a read of `key` at a new timestamp.
-    pub(crate) fn get_latest(&self, key: Vec<u8>) -> kvrpcpb::GetRequest {
-        let mut request = kvrpcpb::GetRequest::default();
+        let mut request =
+            requests::pessimistic_rollback(keys, lock.start_version, lock.for_update_ts);
         request.set_context(self.context());
-        request.set_key(key);
-        request.set_version(self.timestamp());
         request
     }
 }

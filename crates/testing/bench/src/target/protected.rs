@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::ensure;
 use client::Client;
 use tempfile::TempDir;
 use test_cluster::{ServerBuilder, TikvServer, Trust, binaries};
 use tokio::runtime::Runtime;
 
-use super::replicated::NO_LOAD_SPLITS;
+use super::tikv::NO_LOAD_SPLITS;
+use crate::load::program;
 
 /// The family of [`key`](super::key) that the client may use under [`Protection::Roles`].
 pub(crate) const GRANTED_FAMILY: u8 = b'y';
@@ -89,13 +89,13 @@ impl Protected {
 }
 
 /// Creates a CA, and the certificates `node` and `app`.
-pub(super) fn create_certificates(keys: &Path) -> anyhow::Result<()> {
+fn create_certificates(keys: &Path) -> anyhow::Result<()> {
     run_ctl(keys, "cert create-ca")?;
     run_ctl(keys, "cert create-node 127.0.0.1")?;
     run_ctl(keys, "cert create-client app")
 }
 
-pub(super) fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
+fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
     let files = certificate_files(keys, "node");
     let trust = Trust::anonymous(&files[0])?;
 
@@ -124,7 +124,7 @@ fn enforce_roles(ctl_flags: &str, keys: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the CA, the certificate of `name` and its key.
-pub(super) fn certificate_files(keys: &Path, name: &str) -> [PathBuf; 3] {
+fn certificate_files(keys: &Path, name: &str) -> [PathBuf; 3] {
     let stems = ["ca", name, &format!("{name}-key")];
     stems.map(|stem| keys.join(format!("certs/{stem}.pem")))
 }
@@ -133,7 +133,5 @@ fn run_ctl(directory: &Path, words: &str) -> anyhow::Result<()> {
     let mut command = Command::new(binaries::tikv_ctl()?);
     command.current_dir(directory).args(words.split(' '));
 
-    let output = command.output()?;
-    ensure!(output.status.success(), "tikv-ctl {words}: {output:?}");
-    Ok(())
+    program::run(&mut command, |_| Ok(()))
 }

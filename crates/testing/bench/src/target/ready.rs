@@ -44,9 +44,7 @@ pub(super) fn ready<T>(
             Ok(response) => return Ok(response),
             Err(failure) => failure,
         };
-        if let Some(status) = process.exit_status()? {
-            bail!("{name} ended with {status}:\n{}", process.log_tail());
-        }
+        process.check_running()?;
         if Instant::now() >= deadline {
             return Err(failure).with_context(|| {
                 let log = process.log_tail();

@@ -1,17 +1,18 @@
-//! A key range that is split into regions, with requests for each region.
+//! Splits regions and addresses requests to them, without a client's region cache.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use grpcio::Environment;
+use anyhow::{Context as _, ensure};
+use kvproto::kvrpcpb::{Context, KvPair, RawBatchPutRequest, SplitRegionRequest};
+use kvproto::metapb::{Peer, Region};
 use kvproto::tikvpb::TikvClient;
-use kvproto::{kvrpcpb, metapb};
-use tokio::runtime::Runtime;
+use test_tools::requests;
 
 use super::ready::until;
 use super::tikv::Tikv;
 use crate::client::connect;
+use crate::lab::Lab;
+use crate::load::ycsb::Api;
 use crate::random::Random;
 
 /// The bytes of the values of one request.
@@ -19,125 +20,113 @@ const REQUEST_BYTES: u64 = 1 << 20;
 /// How long a region may take to serve after a restart.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Adjacent regions, in key order.
-pub(crate) struct Parts {
-    parts: Vec<Part>,
+/// Returns the context of a request to `peer`.
+pub(super) fn context(region: &Region, peer: &Peer) -> Context {
+    let mut context = Context::default();
+    context.set_region_id(region.get_id());
+    context.set_region_epoch(region.get_region_epoch().clone());
+    context.set_peer(peer.clone());
+    context
 }
 
-struct Part {
-    region: metapb::Region,
+/// Returns the context of a request to the peer on a store.
+pub(super) fn context_on(region: &Region, store_id: u64) -> anyhow::Result<Context> {
+    let mut peers = region.get_peers().iter();
+    let peer = peers.find(|peer| peer.get_store_id() == store_id);
+
+    Ok(context(region, peer.context("the store has no peer")?))
 }
 
-impl Part {
-    fn context(&self) -> kvrpcpb::Context {
-        let mut context = kvrpcpb::Context::default();
-        context.set_region_id(self.region.get_id());
-        context.set_region_epoch(self.region.get_region_epoch().clone());
-        if let [peer, ..] = self.region.get_peers() {
-            context.set_peer(peer.clone());
-        }
-        context
-    }
-}
-
-/// A key of a part.
-fn key(part: usize, number: u64) -> Vec<u8> {
-    format!("s{part:04}{number:012}").into_bytes()
-}
-
-fn split_at(context: kvrpcpb::Context, keys: Vec<Vec<u8>>) -> kvrpcpb::SplitRegionRequest {
-    let mut request = kvrpcpb::SplitRegionRequest::default();
+/// Splits the region of `context` at keys of `api`. Returns the new regions in key order.
+pub(super) fn split(
+    client: &TikvClient,
+    context: Context,
+    api: Api,
+    keys: impl Iterator<Item = Vec<u8>>,
+) -> anyhow::Result<Vec<Region>> {
+    let mut request = SplitRegionRequest::default();
     request.set_context(context);
-    request.set_split_keys(keys.into());
-    request.set_is_raw_kv(true);
-    request
-}
+    request.set_split_keys(keys.collect());
+    request.set_is_raw_kv(api == Api::Raw);
 
-fn regions_of(mut response: kvrpcpb::SplitRegionResponse) -> anyhow::Result<Vec<metapb::Region>> {
+    let mut response = client.split_region(&request)?;
     ensure!(!response.has_region_error(), "SplitRegion: {response:?}");
     Ok(response.take_regions().into())
 }
 
-impl Parts {
-    fn part(&self, number: usize) -> &Part {
-        &self.parts[number % self.parts.len()]
-    }
+/// Writes raw pairs in one request.
+pub(super) fn raw_batch_put(
+    client: &TikvClient,
+    context: Context,
+    pairs: impl Iterator<Item = KvPair>,
+) -> anyhow::Result<()> {
+    let mut request = RawBatchPutRequest::default();
+    request.set_context(context);
+    request.set_pairs(pairs.collect());
 
-    /// Writes `bytes` of values of `value_bytes` each, spread over the parts.
-    pub(crate) fn fill_with(
-        &self,
-        tikv: &Tikv,
-        bytes: u64,
-        value_bytes: u64,
-    ) -> anyhow::Result<()> {
-        let client = TikvClient::new(tikv.connections.channel(0));
-        let values = REQUEST_BYTES / value_bytes;
-        let requests = bytes.div_ceil(REQUEST_BYTES);
+    let response = client.raw_batch_put(&request)?;
+    let rejected = response.has_region_error() || !response.get_error().is_empty();
+    ensure!(!rejected, "RawBatchPut: {response:?}");
+    Ok(())
+}
 
-        for request in 0..requests {
-            let part = request as usize % self.parts.len();
-            let mut put = kvrpcpb::RawBatchPutRequest::default();
-            put.set_context(self.part(part).context());
-            for number in request * values..(request + 1) * values {
-                let mut pair = kvrpcpb::KvPair::default();
-                pair.set_key(key(part, number));
-                pair.set_value(Random::new(number).bytes(value_bytes as usize));
-                put.mut_pairs().push(pair);
-            }
-            let response = client.raw_batch_put(&put)?;
-            let rejected = response.has_region_error() || !response.get_error().is_empty();
-            ensure!(!rejected, "RawBatchPut: {response:?}");
-        }
-        Ok(())
-    }
-
-    /// Returns whether a part serves a read.
-    fn responses(&self, client: &TikvClient, number: usize) -> bool {
-        let mut get = kvrpcpb::RawGetRequest::default();
-        get.set_context(self.part(number).context());
-        get.set_key(key(number, 0));
-        let response = client.raw_get(&get);
-        response
-            .is_ok_and(|response| !response.has_region_error() && response.get_error().is_empty())
-    }
+/// Returns a key of the region with this index.
+fn key(region_index: usize, number: u64) -> Vec<u8> {
+    format!("s{region_index:04}{number:012}").into_bytes()
 }
 
 impl Tikv {
-    /// Splits the region of the `s` keys into `count` regions.
-    pub(crate) fn split(&self, count: usize) -> anyhow::Result<Parts> {
-        let client = TikvClient::new(self.connections.channel(0));
-        let keys = (1..count).map(|part| key(part, 0)).collect();
-        let response = client.split_region(&split_at(self.keyspace.context(), keys))?;
-        let regions = regions_of(response)?;
+    /// Splits the region of the `s` keys into `count` regions, and spreads `bytes` of raw values
+    /// over them. Returns the context of each region.
+    pub(crate) fn fill_regions(
+        &self,
+        count: usize,
+        bytes: u64,
+        value_bytes: u64,
+    ) -> anyhow::Result<Vec<Context>> {
+        let client = self.client();
+        let split_keys = (1..count).map(|index| key(index, 0));
+        let regions = split(&client, self.keyspace.context(), Api::Raw, split_keys)?;
         ensure!(regions.len() == count, "{} regions", regions.len());
-        let parts = regions.into_iter().map(|region| Part { region });
-        Ok(Parts {
-            parts: parts.collect(),
-        })
+
+        let of_only_peer = |region: &Region| context(region, &region.get_peers()[0]);
+        let contexts = Vec::from_iter(regions.iter().map(of_only_peer));
+        let values_per_request = REQUEST_BYTES / value_bytes;
+
+        for request in 0..bytes.div_ceil(REQUEST_BYTES) {
+            let index = request as usize % count;
+            let first = request * values_per_request;
+
+            let pairs = (first..first + values_per_request).map(|number| {
+                let value = Random::new(number).bytes(value_bytes as usize);
+                requests::pair(key(index, number), value)
+            });
+            raw_batch_put(&client, contexts[index].clone(), pairs)?;
+        }
+        Ok(contexts)
     }
 
-    /// Kills and restarts the server. Returns the time from the start to the first response, and
-    /// until every part has responded.
-    pub(crate) fn killed_and_restarted(
-        self,
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        parts: &Parts,
-    ) -> anyhow::Result<(Duration, Duration)> {
+    /// Kills and restarts the server. Returns the time until each of the regions from
+    /// [`Tikv::fill_regions`] has served a read.
+    pub(crate) fn crash(self, lab: &Lab, contexts: Vec<Context>) -> anyhow::Result<Duration> {
         let mut server = self.into_server();
         server.kill()?;
+
         let began = Instant::now();
-        tokio.block_on(server.restart())?;
-        let client = TikvClient::new(connect(env, &server.client_address().to_string()));
-        let mut first = None;
-        for number in 0..parts.parts.len() {
-            until(TIMEOUT, || {
-                let missing = || format!("part {number} does not serve");
-                let serves = parts.responses(&client, number);
-                Ok(serves.then_some(()).ok_or_else(missing))
+        lab.tokio.block_on(server.restart())?;
+        let client = TikvClient::new(connect(&lab.env, server.client_address()));
+
+        for (index, context) in contexts.into_iter().enumerate() {
+            let mut get = requests::raw_get(key(index, 0));
+            get.set_context(context);
+
+            until(TIMEOUT, || match client.raw_get(&get) {
+                Ok(response) if !response.has_region_error() && response.error.is_empty() => {
+                    Ok(Ok(()))
+                }
+                _ => Ok(Err(format!("region {index} does not serve"))),
             })?;
-            first.get_or_insert_with(|| began.elapsed());
         }
-        Ok((first.context("no parts")?, began.elapsed()))
+        Ok(began.elapsed())
     }
 }

@@ -12,11 +12,11 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv::in_memory_locks::LockTableLimits;
 use kv::{LocalEngine, LocalRegion};
-use kvproto::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use lock_manager::{Detector, DetectorLimits};
 use online_config::{ReadableDuration, ReadableSize};
 use runtime::Stepper;
 use storage::{AcquirePessimisticLock, Config, PessimisticLocked, Storage};
+use test_tools::requests;
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
@@ -95,18 +95,11 @@ impl Store {
 
     /// Requests a pessimistic lock on `key`.
     pub(crate) fn lock(&self, key: &[u8], start_ts: u64) -> anyhow::Result<Pending> {
-        let mut request = PessimisticLockRequest::default();
+        let mut request = requests::pessimistic_lock([key], start_ts, start_ts);
         request.set_context(self.region.context());
-        request.set_start_version(start_ts);
-        request.set_for_update_ts(start_ts);
-        request.set_primary_lock(key.to_vec());
-        request.set_lock_ttl(3000);
         // The deadlock detector separately tracks transactions that already hold locks.
         request.set_is_first_lock(true);
-        let mut mutation = Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(key.to_vec());
-        request.mut_mutations().push(mutation);
+
         let command = AcquirePessimisticLock::try_from(request)?;
         let pending_lock = self
             .storage

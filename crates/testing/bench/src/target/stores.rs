@@ -17,7 +17,7 @@ use test_cluster::{Cluster, Process, TikvServer, free_address, pd_api};
 use tokio::runtime::Runtime;
 
 use super::ready::{ready, until};
-use super::replicated::NO_LOAD_SPLITS;
+use super::tikv::NO_LOAD_SPLITS;
 use crate::procfs;
 
 const STORES: usize = 3;
@@ -117,15 +117,9 @@ impl Stores {
         self.pd
     }
 
-    /// Returns the CPU time of all servers so far.
-    pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
-        self.pids().into_iter().map(procfs::cpu_time).sum()
-    }
-
     /// Returns the CPU time of the flushes and compactions since the last call.
     pub(crate) fn take_background_cpu(&self) -> anyhow::Result<Duration> {
-        let times = self.pids().into_iter().map(procfs::rocksdb_cpu_time);
-        let total = times.sum::<anyhow::Result<Duration>>()?;
+        let total = procfs::rocksdb_cpu_time(&self.pids())?;
 
         Ok(total.saturating_sub(self.taken_background_cpu.replace(total)))
     }
@@ -159,20 +153,17 @@ impl Stores {
         });
         tokio.block_on(pd_api::post(self.pd, "config", &no_scheduling))?;
 
-        let hex_keys: Vec<String> = split_keys.iter().map(|key| hex(key)).collect();
+        let hex_keys: Vec<String> = split_keys.iter().map(hex::encode_upper).collect();
         let split = json!({ "split_keys": hex_keys, "retry_limit": 5 });
         tokio.block_on(pd_api::post(self.pd, "regions/split", &split))?;
 
-        until(TIMEOUT, || {
-            let regions = self.regions(tokio)?;
+        tokio.block_on(pd_api::until(self.pd, "regions", |listing| {
+            let regions = listing["regions"].as_array()?;
             let starts_region =
-                |key: &&String| regions.iter().any(|region| region["start_key"] == **key);
+                |key: &String| regions.iter().any(|region| region["start_key"] == *key);
 
-            Ok(match hex_keys.iter().find(|key| !starts_region(key)) {
-                Some(key) => Err(format!("no region starts at {key}")),
-                None => Ok(()),
-            })
-        })
+            hex_keys.iter().all(starts_region).then_some(())
+        }))
     }
 
     fn spread_leaders(&self, tokio: &Runtime) -> anyhow::Result<()> {
@@ -279,10 +270,4 @@ fn start_tikv(
         pd,
         taken_background_cpu: Cell::default(),
     })
-}
-
-/// Formats a key as PD does.
-fn hex(key: &[u8]) -> String {
-    let digits: Vec<String> = key.iter().map(|byte| format!("{byte:02X}")).collect();
-    digits.concat()
 }

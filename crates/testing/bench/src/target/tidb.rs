@@ -25,14 +25,8 @@ pub(crate) struct Tidb {
 
 impl Tidb {
     pub(crate) fn start(program: &Path, pd: SocketAddr) -> anyhow::Result<Tidb> {
-        Tidb::start_with(program, pd, "")
-    }
-
-    /// Like [`Tidb::start`], with more TOML for its configuration file.
-    pub(crate) fn start_with(program: &Path, pd: SocketAddr, config: &str) -> anyhow::Result<Tidb> {
         let home = TempDir::with_prefix("bench-tidb-")?;
-        let config = format!("enable-telemetry = false\n{config}");
-        std::fs::write(home.path().join("tidb.toml"), config)?;
+        std::fs::write(home.path().join("tidb.toml"), "enable-telemetry = false\n")?;
 
         let address = free_address();
         let status_address = free_address();

@@ -1,37 +1,39 @@
-//! A `tikv-server` process with the default configuration, loaded with data, and connections to it.
+//! One or three `tikv-server` processes with data, and connections to the one that leads it.
 //!
 //! Old versions are kept for a day. The clients count their timestamps up from the first one, which
 //! would otherwise fall below the GC safe point after 10 minutes.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use futures::executor::block_on;
-use grpcio::Environment;
-use kvproto::kvrpcpb::PrewriteRequest;
-use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
-use test_cluster::{ServerBuilder, TikvServer};
-use tokio::runtime::Runtime;
+use test_cluster::{Cluster, ServerBuilder, TikvServer, binaries};
+use test_tools::requests;
 
-use super::keyspace::{Keyspace, key};
+use super::keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
+use super::pd::Pd;
 use super::ready::until;
-use super::replicated::NO_LOAD_SPLITS;
-use super::tso::Tso;
-use crate::client::{CONNECTIONS, Connections};
+use super::regions::{context_on, raw_batch_put};
+use crate::client::Connections;
+use crate::lab::Lab;
+use crate::load::{check_committed, check_prewritten, program};
+use crate::random::Random;
 
 /// Keys of one request while loading.
 pub(super) const LOAD_BATCH: u64 = 1000;
 /// How long a new cluster may take to get its regions.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// All that differs from the default configuration.
-pub(super) const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"1d\"";
+const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"1d\"";
+/// The loads know only the regions that they have made.
+const NO_SPLITS: &str = "[coprocessor]\nregion-split-size = '32GiB'\nregion-max-size = '48GiB'";
+pub(super) const NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 0\nbyte-threshold = '0B'";
 /// One client saturates a server under Valgrind, which would split its only region. With a
 /// threshold of 0, the server might also save the work of counting reads.
 const NEVER_HOT: &str = "[split]\nqps-threshold = 100_000_000";
-/// The size of a value that is too long for a short value.
-pub(super) const LONG_VALUE_BYTES: usize = 1024;
 
 /// The total seconds spent in prewrites and commits since the server started.
 #[derive(Clone, Copy, Debug)]
@@ -42,165 +44,157 @@ pub(crate) struct CommandTimes {
     pub(crate) took: f64,
 }
 
+/// The regions of a new cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Regions {
+    One,
+    PerKeyspace,
+}
+
 /// A running server with data.
 pub(crate) struct Tikv {
-    server: TikvServer,
+    pub(crate) server: TikvServer,
     /// The other servers that hold replicas of the data.
-    pub(super) others: Vec<TikvServer>,
+    others: Vec<TikvServer>,
     pub(crate) connections: Connections,
-    /// Connections to PD.
-    pub(crate) pd: Connections,
-    pub(crate) cluster_id: u64,
+    pub(crate) pd: Pd,
     pub(crate) keyspace: Keyspace,
-    /// Whether the server has a single region that never splits.
-    has_one_region: bool,
 }
 
 impl Tikv {
     /// Starts an empty server.
-    pub(crate) fn start(tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        Tikv::start_with(tokio, env, CONFIG)
-    }
+    pub(crate) fn start(lab: &Lab) -> anyhow::Result<Tikv> {
+        let builder = TikvServer::builder().config(CONFIG).config(NO_LOAD_SPLITS);
+        let server = lab.tokio.block_on(builder.start())?;
 
-    /// Starts an empty server with the given configuration.
-    pub(crate) fn start_with(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        config: &str,
-    ) -> anyhow::Result<Tikv> {
-        let builder = TikvServer::builder().config(config).config(NO_LOAD_SPLITS);
-        Tikv::over(tokio.block_on(builder.start())?, env, false)
+        Tikv::connect(lab, server, Regions::PerKeyspace, KEYS)
     }
 
     /// Starts a server, writes `keys` keys of each family and restarts it, so that the data is in
     /// SSTs as in a long-running server. `keys` is a multiple of [`LOAD_BATCH`].
-    pub(crate) fn start_loaded(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        keys: u64,
-    ) -> anyhow::Result<Tikv> {
-        Tikv::start(tokio, env)?.loaded(tokio, env, keys)
+    pub(crate) fn start_loaded(lab: &Lab, keys: u64) -> anyhow::Result<Tikv> {
+        let mut tikv = Tikv::start(lab)?;
+        tikv.keyspace.keys = keys;
+
+        tikv.load().context("failed to load the data")?;
+        tikv.restarted(lab)
     }
 
     /// Starts a server with one region and one batch of keys, which stay in its memtables.
-    pub(crate) fn start_with_few_keys(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        builder: ServerBuilder,
-    ) -> anyhow::Result<Tikv> {
+    pub(crate) fn start_with_few_keys(lab: &Lab, builder: ServerBuilder) -> anyhow::Result<Tikv> {
         let builder = builder.one_region().config(CONFIG).config(NEVER_HOT);
-        let mut tikv = Tikv::over(tokio.block_on(builder.start())?, env, true)?;
 
-        tikv.keyspace.keys = LOAD_BATCH;
-        load(
-            &TikvClient::new(tikv.connections.channel(0)),
-            &tikv.keyspace,
-        )?;
+        Tikv::load_one_region(lab, lab.tokio.block_on(builder.start())?, LOAD_BATCH)
+    }
 
-        // Reads need a timestamp from after the load.
-        let mut tikv = Tikv::over(tikv.into_server(), env, true)?;
-        tikv.keyspace.keys = LOAD_BATCH;
+    /// Starts three servers and writes all keys. The connections lead to the region leader.
+    pub(crate) fn start_three(lab: &Lab) -> anyhow::Result<Tikv> {
+        let builder = || TikvServer::builder().with_api().config(NO_LOAD_SPLITS);
+        let mut servers = start_cluster(lab, &builder)?.servers;
+
+        let mut tikv = Tikv::load_one_region(lab, servers.remove(0), KEYS)?;
+        tikv.others = servers;
         Ok(tikv)
     }
 
-    fn loaded(
-        mut self,
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        keys: u64,
-    ) -> anyhow::Result<Tikv> {
-        self.keyspace.keys = keys;
+    fn load_one_region(lab: &Lab, server: TikvServer, keys: u64) -> anyhow::Result<Tikv> {
+        let tikv = Tikv::connect(lab, server, Regions::One, keys)?;
+        tikv.load().context("failed to load the data")?;
 
-        let client = TikvClient::new(self.connections.channel(0));
-        load(&client, &self.keyspace).context("failed to load the data")?;
-        drop(client);
-
-        self.restarted(tokio, env)
+        // Reads need a timestamp from after the load.
+        Tikv::connect(lab, tikv.into_server(), Regions::One, keys)
     }
 
-    /// Restarts the server on its data.
-    pub(crate) fn restarted(self, tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        let Tikv {
-            mut server,
-            connections,
-            keyspace,
-            has_one_region,
-            ..
-        } = self;
-        drop(connections);
-        tokio.block_on(async {
-            server.stop().await?;
-            server.restart().await
+    /// Restarts a server from [`Tikv::start`] on its data.
+    pub(crate) fn restarted(self, lab: &Lab) -> anyhow::Result<Tikv> {
+        let keys = self.keyspace.keys;
+        let mut server = self.into_server();
+
+        lab.tokio.block_on(server.stop())?;
+        lab.tokio.block_on(server.restart())?;
+        Tikv::connect(lab, server, Regions::PerKeyspace, keys)
+    }
+
+    fn connect(lab: &Lab, server: TikvServer, regions: Regions, keys: u64) -> anyhow::Result<Tikv> {
+        let pd = Pd::connect(lab, server.pd_address())?;
+
+        let mut region = until(TIMEOUT, || {
+            let found = pd.region(key(b'r', 0))?;
+
+            // A new cluster splits at its keyspace boundaries, and PD learns of the regions one by
+            // one.
+            let is_split = !found.get_region().get_start_key().is_empty();
+            if found.has_region() && (regions == Regions::One || is_split) {
+                return Ok(Ok(found));
+            }
+            Ok(Err(format!("the keys have no own region: {found:?}")))
         })?;
 
-        let mut restarted = Tikv::over(server, env, has_one_region)?;
-        restarted.keyspace.keys = keyspace.keys;
-        Ok(restarted)
+        let leader = region.take_leader();
+        let now = block_on(pd.reserve_timestamps())?;
+        let mut keyspace = Keyspace::new(region.get_region(), leader, now);
+        keyspace.keys = keys;
+
+        Ok(Tikv {
+            connections: Connections::open(&lab.env, server.client_address()),
+            server,
+            others: Vec::new(),
+            pd,
+            keyspace,
+        })
+    }
+
+    /// Writes the raw and the transactional keys of the keyspace.
+    fn load(&self) -> anyhow::Result<()> {
+        let client = self.client();
+
+        for first in (0..self.keyspace.keys).step_by(LOAD_BATCH as usize) {
+            let numbers = first..first + LOAD_BATCH;
+
+            let pairs = numbers.clone().map(|number| {
+                requests::pair(key(b'r', number), Random::new(number).bytes(VALUE_BYTES))
+            });
+            raw_batch_put(&client, self.keyspace.context(), pairs)?;
+
+            let rows = numbers.map(|number| (key(b't', number), self.keyspace.value.to_vec()));
+            write_batch(&client, &self.keyspace, rows)?;
+        }
+        Ok(())
     }
 
     /// Writes rows into the region of the keyspace.
     pub(crate) fn write_rows(
         &self,
-        mut rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+        rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
     ) -> anyhow::Result<()> {
-        let client = TikvClient::new(self.connections.channel(0));
-        while write_batch(
-            &client,
-            &self.keyspace,
-            rows.by_ref().take(LOAD_BATCH as usize),
-        )? > 0
-        {}
+        let client = self.client();
+        let mut rows = rows.peekable();
+
+        while rows.peek().is_some() {
+            let batch = rows.by_ref().take(LOAD_BATCH as usize);
+            write_batch(&client, &self.keyspace, batch)?;
+        }
         Ok(())
     }
 
-    pub(super) fn over(
-        server: TikvServer,
-        env: &Arc<Environment>,
-        has_one_region: bool,
-    ) -> anyhow::Result<Tikv> {
-        let endpoints = server.pd_endpoints();
-        let endpoint = endpoints.first().context("a server without a PD")?;
-        let pd = Connections::open(env, endpoint, CONNECTIONS);
-        let client = pdpb::PdClient::new(pd.channel(0));
-        let members = client
-            .get_members(&pdpb::GetMembersRequest::default())
-            .context("GetMembers")?;
-        let cluster_id = members.get_header().get_cluster_id();
-        let mut request = pdpb::GetRegionRequest::default();
-        request.mut_header().set_cluster_id(cluster_id);
-        request.set_region_key(key(b'r', 0));
-        let mut region = until(TIMEOUT, || {
-            let found = client.get_region(&request).context("GetRegion")?;
-            // A new cluster splits at its keyspace boundaries, and PD learns of the regions one by
-            // one.
-            let is_split = !found.get_region().get_start_key().is_empty();
-            let is_there = found.has_region() && (has_one_region || is_split);
-            Ok(match is_there {
-                true => Ok(found),
-                false => Err(format!("the keys have no region of their own: {found:?}")),
-            })
-        })?;
-        let peer = region.take_leader();
-        let tso = Tso { client, cluster_id };
-        let now = block_on(tso.reserve())?;
-        let address = server.client_address().to_string();
-        Ok(Tikv {
-            keyspace: Keyspace::new(region.get_region(), peer, now),
-            connections: Connections::open(env, &address, CONNECTIONS),
-            server,
-            others: Vec::new(),
-            pd,
-            cluster_id,
-            has_one_region,
-        })
+    /// Returns a stub on the first connection.
+    pub(crate) fn client(&self) -> TikvClient {
+        TikvClient::new(self.connections.channel(0))
     }
 
-    /// Returns the PD endpoints.
-    pub(crate) fn pd_endpoints(&self) -> Vec<String> {
-        self.server.pd_endpoints()
+    /// Returns connections to a follower of the region, and the requests for its peer.
+    pub(crate) fn follower(&self, lab: &Lab) -> anyhow::Result<(Connections, Keyspace)> {
+        let server = self.others.first().context("there is no other server")?;
+        let address = server.client_address();
+
+        let found = self.pd.region(Vec::new())?;
+        let to_follower = context_on(found.get_region(), self.pd.store_id(address)?)?;
+
+        let keyspace = self.keyspace.with_context(|context| *context = to_follower);
+        Ok((Connections::open(&lab.env, address), keyspace))
     }
 
-    /// The process without its connections.
+    /// Closes the connections, and returns the process.
     pub(super) fn into_server(self) -> TikvServer {
         self.server
     }
@@ -209,17 +203,17 @@ impl Tikv {
         self.server.pid()
     }
 
-    pub(crate) fn ready_after(&self) -> Duration {
-        self.server.ready_after()
-    }
-
-    pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
-        self.server.resident_bytes()
+    /// Returns the process id of each server.
+    pub(crate) fn cluster_pids(&self) -> Vec<u32> {
+        let others = self.others.iter().map(TikvServer::pid);
+        others.chain([self.pid()]).collect()
     }
 
     /// Returns the time spent in prewrites and commits.
-    pub(crate) fn command_times(&self, tokio: &Runtime) -> anyhow::Result<CommandTimes> {
-        let metrics = self.metrics(tokio)?;
+    pub(crate) fn command_times(&self, lab: &Lab) -> anyhow::Result<CommandTimes> {
+        let request = test_cluster::get(self.server.status_address(), "/metrics");
+        let metrics = lab.tokio.block_on(request)?.body;
+
         let seconds = |histogram: &str| {
             let of = |kind| metric(&metrics, &format!("{histogram}_sum{{type=\"{kind}\"}}"));
             anyhow::Ok(of("prewrite")? + of("commit")?)
@@ -229,12 +223,25 @@ impl Tikv {
             took: seconds("tikv_scheduler_command_duration_seconds")?,
         })
     }
+}
 
-    fn metrics(&self, tokio: &Runtime) -> anyhow::Result<String> {
-        let address = self.server.status_address();
-        let metrics = tokio.block_on(test_cluster::get(address, "/metrics"))?;
-        Ok(metrics.body)
-    }
+/// Starts three servers with one region, which no size splits. Only the first has a PD member.
+pub(super) fn start_cluster(
+    lab: &Lab,
+    builder: &dyn Fn() -> ServerBuilder,
+) -> anyhow::Result<Cluster> {
+    let other = || builder().config(NO_SPLITS);
+    let first = other().config(CONFIG).one_region();
+
+    lab.tokio.block_on(Cluster::start_with_one_pd(first, other))
+}
+
+/// Runs `tikv-ctl` on a cluster, and returns its standard output.
+pub(crate) fn ctl(pd: SocketAddr, words: &[&str]) -> anyhow::Result<String> {
+    let mut command = Command::new(binaries::tikv_ctl()?);
+    command.args(["--pd", &pd.to_string()]).args(words);
+
+    program::run(&mut command, |output| Ok(output.to_owned()))
 }
 
 /// Returns the value of a series in Prometheus text. A series that was never updated is absent.
@@ -247,56 +254,23 @@ fn metric(text: &str, series: &str) -> anyhow::Result<f64> {
         .context("failed to parse a metric value")
 }
 
-pub(super) fn load(client: &TikvClient, keyspace: &Keyspace) -> anyhow::Result<()> {
-    for first in (0..keyspace.keys).step_by(LOAD_BATCH as usize) {
-        let response = client.raw_batch_put(&keyspace.raw_batch_put(first, LOAD_BATCH))?;
-        let rejected = response.has_region_error() || !response.get_error().is_empty();
-        ensure!(!rejected, "RawBatchPut: {response:?}");
-
-        let keys: Vec<_> = (first..first + LOAD_BATCH)
-            .map(|number| key(b't', number))
-            .collect();
-        let prewrite = keyspace.prewrite(keys.clone(), keyspace.timestamp());
-        write(client, keyspace, &prewrite, keys)?;
-    }
-    Ok(())
-}
-
-/// Writes rows in one transaction, and returns their number.
+/// Writes rows in one transaction.
 pub(super) fn write_batch(
     client: &TikvClient,
     keyspace: &Keyspace,
     rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
-) -> anyhow::Result<usize> {
-    let (keys, values): (Vec<_>, Vec<_>) = rows.unzip();
-    let mut prewrite = keyspace.prewrite(keys.clone(), keyspace.timestamp());
-    prewrite
-        .mutations
-        .iter_mut()
-        .zip(values)
-        .for_each(|(it, value)| it.set_value(value));
-    if !keys.is_empty() {
-        write(client, keyspace, &prewrite, keys)?;
-    }
-    Ok(prewrite.mutations.len())
-}
-
-/// Prewrites and commits a transaction.
-fn write(
-    client: &TikvClient,
-    keyspace: &Keyspace,
-    prewrite: &PrewriteRequest,
-    keys: Vec<Vec<u8>>,
 ) -> anyhow::Result<()> {
-    let response = client.kv_prewrite(prewrite)?;
-    let rejected = response.has_region_error() || !response.get_errors().is_empty();
-    ensure!(!rejected, "KvPrewrite: {response:?}");
-    let commit_ts = keyspace.timestamp();
-    let commit = keyspace.commit(keys, prewrite.get_start_version(), commit_ts);
-    let response = client.kv_commit(&commit)?;
-    let rejected = response.has_region_error() || response.has_error();
-    ensure!(!rejected, "KvCommit: {response:?}");
-    Ok(())
+    let (keys, values): (Vec<_>, Vec<_>) = rows.unzip();
+    let start_ts = keyspace.timestamp();
+
+    let mut prewrite = keyspace.prewrite(keys.clone(), start_ts);
+    for (mutation, value) in prewrite.mutations.iter_mut().zip(values) {
+        mutation.set_value(value);
+    }
+    check_prewritten(&client.kv_prewrite(&prewrite)?)?;
+
+    let commit = keyspace.commit(keys, start_ts, keyspace.timestamp());
+    check_committed(&client.kv_commit(&commit)?).map(drop)
 }
 
 #[cfg(test)]

@@ -3,15 +3,14 @@
 
 use std::process::Command;
 
-use bench::{Lab, Programs, Progress, Report, Settings, Verdict, run_scenario};
+use bench::{Lab, Progress, Report, Settings, Verdict, run_scenario};
 use test_cluster::binaries;
 
 #[test]
 fn every_load_produces_a_result() {
     // The lab starts the server of the same build.
     binaries::tikv_server().unwrap();
-    let programs = Programs::default();
-    let mut lab = Lab::new(Settings::SMOKE, programs, Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
     let names = [
         "idle-server",
         "batch-kv-get",
@@ -41,7 +40,7 @@ fn every_load_produces_a_result() {
 
 #[test]
 fn roles_and_encryption_produce_results() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
 
     let lines = run_scenario(&mut lab, "security-cost").unwrap();
 
@@ -54,7 +53,7 @@ fn roles_and_encryption_produce_results() {
 /// All deliveries of a smoke run may overtake their acknowledgements, which counts as no delay.
 #[test]
 fn delay_of_a_watch_is_shorter_from_the_commit_than_from_the_start() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
 
     let lines = run_scenario(&mut lab, "feed-latency").unwrap();
 
@@ -69,7 +68,7 @@ fn delay_of_a_watch_is_shorter_from_the_commit_than_from_the_start() {
 /// The server may use no tick of CPU in a smoke run, and no new page of memory.
 #[test]
 fn idle_watches_produce_results() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
 
     let lines = run_scenario(&mut lab, "http-watches").unwrap();
 
@@ -109,7 +108,7 @@ fn published_load_generator_produces_results() {
 /// Memory usage is deterministic, so this test checks the verdicts.
 #[test]
 fn locks_and_waiters_meet_their_memory_goals() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
     let lines = run_scenario(&mut lab, "lock-memory").unwrap();
     let verdicts: Vec<_> = lines.iter().map(|line| line.verdict()).collect();
     let expected = [Verdict::Met, Verdict::Met, Verdict::Shown];
@@ -134,7 +133,7 @@ fn missing_baseline_is_not_measured() {
 
 #[test]
 fn unknown_scenario_is_rejected() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+    let mut lab = Lab::new(Settings::SMOKE, None, Progress::silent()).unwrap();
 
     assert!(run_scenario(&mut lab, "no-such").is_err());
 }

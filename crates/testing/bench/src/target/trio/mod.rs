@@ -4,23 +4,25 @@ mod moving;
 mod restarts;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures::future::{join_all, try_join_all};
-use grpcio::{CallOption, Environment};
+use grpcio::CallOption;
 use kvproto::tikvpb::TikvClient;
-use kvproto::{kvrpcpb, metapb, pdpb};
+use kvproto::{kvrpcpb, metapb};
 use serde_json::json;
-use test_cluster::{Cluster, ServerBuilder, TikvServer, pd_api};
-use tokio::runtime::Runtime;
+use test_cluster::{ServerBuilder, TikvServer, pd_api};
+use test_tools::requests;
 
+use super::pd::Pd;
 use super::ready::until;
-use super::replicated::NO_SPLITS;
-use super::tikv::CONFIG;
+use super::regions::{self, context_on};
+use super::tikv::start_cluster;
 use crate::client::connect;
-use crate::procfs;
+use crate::lab::Lab;
+use crate::load::ycsb::Api;
 
 /// How long the cluster may take for each step.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,6 +45,7 @@ struct Member {
 
 /// The cluster. The first server runs PD, and another one leads all regions.
 pub(crate) struct Trio {
+    pub(crate) pd: SocketAddr,
     members: BTreeMap<u64, Member>,
     leader: u64,
     regions: Vec<metapb::Region>,
@@ -60,67 +63,50 @@ fn key(number: usize) -> Vec<u8> {
 
 impl Trio {
     /// Starts the servers and splits the key range into the given number of regions.
-    pub(crate) fn start(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
-        regions: usize,
-    ) -> anyhow::Result<Trio> {
-        Trio::start_of(tokio, env, regions, &TikvServer::builder)
+    pub(crate) fn start(lab: &Lab, regions: usize) -> anyhow::Result<Trio> {
+        Trio::start_of(lab, regions, &TikvServer::builder)
     }
 
     /// Like [`Trio::start`], with servers that `builder` prepares.
     pub(crate) fn start_of(
-        tokio: &Runtime,
-        env: &Arc<Environment>,
+        lab: &Lab,
         regions: usize,
         builder: &dyn Fn() -> ServerBuilder,
     ) -> anyhow::Result<Trio> {
-        let server = || builder().config(NO_SPLITS);
-        let first = server().config(CONFIG).one_region();
-        let cluster = tokio.block_on(Cluster::start_with_one_pd(first, server))?;
-
+        let cluster = start_cluster(lab, builder)?;
         let pd_address = cluster.pd();
-        let pd = pdpb::PdClient::new(connect(env, &pd_address.to_string()));
-        let known = pd.get_members(&pdpb::GetMembersRequest::default())?;
-        let mut header = pdpb::RequestHeader::default();
-        header.set_cluster_id(known.get_header().get_cluster_id());
-        let mut stores = pdpb::GetAllStoresRequest::default();
-        stores.set_header(header.clone());
-        let stores = pd.get_all_stores(&stores)?;
+        let pd = Pd::connect(lab, pd_address)?;
+        let leader = pd.store_id(cluster.servers[1].client_address())?;
+
         let mut members = BTreeMap::new();
-        let mut leader = 0;
-        for (number, server) in cluster.servers.into_iter().enumerate() {
-            let address = server.client_address().to_string();
-            let mut stores = stores.get_stores().iter();
-            let store = stores.find(|it| it.get_address() == address);
-            let store_id = store.context("PD does not know the store")?.get_id();
-            let client = TikvClient::new(connect(env, &address));
-            members.insert(store_id, Member { server, client });
-            if number == 1 {
-                leader = store_id;
-            }
+        for server in cluster.servers {
+            let address = server.client_address();
+            let client = TikvClient::new(connect(&lab.env, address));
+            members.insert(pd.store_id(address)?, Member { server, client });
         }
-        let mut request = pdpb::GetRegionRequest::default();
-        request.set_header(header);
-        request.set_region_key(key(0));
-        let region = pd.get_region(&request)?;
+
+        let region = pd.region(key(0))?;
         let region_id = region.get_region().get_id();
         if region.get_leader().get_store_id() != leader {
             let transfer =
                 json!({ "name": "transfer-leader", "region_id": region_id, "to_store_id": leader });
-            tokio.block_on(pd_api::post(pd_address, "operators", &transfer))?;
+            lab.tokio
+                .block_on(pd_api::post(pd_address, "operators", &transfer))?;
         }
         let region = until(TIMEOUT, || {
-            let mut found = pd.get_region(&request)?;
+            let mut found = pd.region(key(0))?;
             let leads = found.get_leader().get_store_id() == leader;
             let missing = || "the leader has not moved".to_owned();
             Ok(leads.then(|| found.take_region()).ok_or_else(missing))
         })?;
+
         // Otherwise PD would keep balancing the leaders away.
         let settings = json!({ "leader-schedule-limit": 0 });
-        tokio.block_on(pd_api::post(pd_address, "config", &settings))?;
+        lab.tokio
+            .block_on(pd_api::post(pd_address, "config", &settings))?;
 
         let mut trio = Trio {
+            pd: pd_address,
             members,
             leader,
             regions: vec![region],
@@ -134,58 +120,35 @@ impl Trio {
     /// Splits the last region at these keys.
     fn split(&mut self, keys: std::ops::Range<usize>) -> anyhow::Result<()> {
         let last = self.regions.pop().context("no region")?;
-        let member = &self.members[&self.leader];
-        let mut request = kvrpcpb::SplitRegionRequest::default();
-        request.set_context(context(&last, self.leader)?);
-        request.set_split_keys(keys.map(key).collect());
-        request.set_is_raw_kv(true);
-        let mut response = member.client.split_region(&request)?;
-        ensure!(!response.has_region_error(), "SplitRegion: {response:?}");
-        self.regions.extend(response.take_regions());
+        let client = &self.members[&self.leader].client;
+        let context = context_on(&last, self.leader)?;
+
+        let parts = regions::split(client, context, Api::Raw, keys.map(key))?;
+        self.regions.extend(parts);
         Ok(())
     }
 
-    pub(crate) fn regions(&self) -> usize {
-        self.regions.len()
+    /// Returns a figure of each server, which `of_pid` reads for its process.
+    pub(crate) fn of_each<T>(
+        &self,
+        of_pid: fn(u32) -> anyhow::Result<T>,
+    ) -> anyhow::Result<Vec<T>> {
+        let pids = self.members.values().map(|member| member.server.pid());
+        pids.map(of_pid).collect()
     }
 
-    pub(crate) fn pd_endpoints(&self) -> Vec<String> {
-        let members = self.members.values();
-        members
-            .flat_map(|member| member.server.pd_endpoints())
-            .collect()
-    }
-
-    /// Returns the CPU time of each server.
-    pub(crate) fn cpu_times(&self) -> anyhow::Result<Vec<Duration>> {
-        let members = self.members.values();
-        members
-            .map(|member| procfs::cpu_time(member.server.pid()))
-            .collect()
-    }
-
-    /// Memory of each server.
-    pub(crate) fn resident_bytes(&self) -> anyhow::Result<Vec<u64>> {
-        let members = self.members.values();
-        members
-            .map(|member| member.server.resident_bytes())
-            .collect()
-    }
-
-    /// Returns the latencies of one RawGet and one RawPut per region, for a range of regions. The
-    /// first call measures the first requests since the split.
+    /// Returns the latencies of one RawGet and one RawPut in each of the first `count` regions.
+    /// The first call measures the first requests since the split.
     pub(crate) fn first_requests(
         &self,
-        first: usize,
         count: usize,
     ) -> anyhow::Result<(Vec<Duration>, Vec<Duration>)> {
         let client = &self.members[&self.leader].client;
         let (mut gets, mut puts) = (Vec::new(), Vec::new());
-        for number in first..first + count {
-            let context = context(&self.regions[number], self.leader)?;
-            let mut get = kvrpcpb::RawGetRequest::default();
+        for number in 0..count {
+            let context = context_on(&self.regions[number], self.leader)?;
+            let mut get = requests::raw_get(key(number));
             get.set_context(context.clone());
-            get.set_key(key(number));
             let began = Instant::now();
             let response = client.raw_get(&get)?;
             gets.push(began.elapsed());
@@ -197,14 +160,6 @@ impl Trio {
             ensure!(!response.has_region_error(), "RawPut: {response:?}");
         }
         Ok((gets, puts))
-    }
-
-    /// Returns the settings with which the `client` crate finds the cluster.
-    fn client_config(&self) -> anyhow::Result<::client::Config> {
-        let first = self.members.values().next().context("no server")?;
-        Ok(::client::Config::new(
-            &first.server.pd_endpoints().join(","),
-        ))
     }
 
     /// Returns a client for each store id.
@@ -219,7 +174,7 @@ impl Trio {
     /// pause.
     fn turn_at_capacity(
         &self,
-        tokio: &Runtime,
+        lab: &Lab,
         step: usize,
         length: Duration,
     ) -> anyhow::Result<Duration> {
@@ -227,14 +182,14 @@ impl Trio {
         let writers = (0..self.regions.len())
             .step_by(step)
             .map(|number| async move {
-                let put = put(context(&self.regions[number], self.leader)?, number);
+                let put = put(context_on(&self.regions[number], self.leader)?, number);
                 let mut written = 0_u32;
                 while Instant::now() < end {
                     written += u32::from(!client.raw_put_async(&put)?.await?.has_region_error());
                 }
                 anyhow::Ok(written)
             });
-        let written = tokio.block_on(try_join_all(writers))?;
+        let written = lab.tokio.block_on(try_join_all(writers))?;
         let spent = length * u32::try_from(written.len())?;
         spent
             .checked_div(written.iter().sum())
@@ -247,7 +202,7 @@ impl Trio {
     /// It probes the stores in turn, so that no client's backoff adds to the result.
     pub(crate) fn lose_leader(
         &mut self,
-        tokio: &Runtime,
+        lab: &Lab,
         fault: Fault,
         written_regions: usize,
         before: Duration,
@@ -256,7 +211,7 @@ impl Trio {
         let stores: Vec<_> = self.members.keys().copied().collect();
         let clients = self.clients();
         let step = (self.regions.len() / written_regions).max(1);
-        let turn = 2 * self.turn_at_capacity(tokio, step, before)?;
+        let turn = 2 * self.turn_at_capacity(lab, step, before)?;
         let begin = Instant::now();
         let killed = begin + before;
         let end = killed + after;
@@ -269,7 +224,7 @@ impl Trio {
                 let mut pause = tokio::time::interval(turn);
                 while Instant::now() < end {
                     pause.tick().await;
-                    let put = put(context(&region, store)?, number);
+                    let put = put(context_on(&region, store)?, number);
                     let option = CallOption::default().timeout(RESPONSE_TIMEOUT);
                     let response = clients[&store].raw_put_async_opt(&put, option)?.await;
                     let now = Instant::now();
@@ -295,20 +250,12 @@ impl Trio {
             pause.tick().await;
             fault(victim)
         };
-        let (gaps, kill) = tokio.block_on(async { futures::join!(join_all(writers), kill) });
+        let (gaps, kill) = lab
+            .tokio
+            .block_on(async { futures::join!(join_all(writers), kill) });
         kill?;
         gaps.into_iter().collect()
     }
-}
-
-fn context(region: &metapb::Region, store_id: u64) -> anyhow::Result<kvrpcpb::Context> {
-    let mut peers = region.get_peers().iter();
-    let peer = peers.find(|it| it.get_store_id() == store_id);
-    let mut context = kvrpcpb::Context::default();
-    context.set_region_id(region.get_id());
-    context.set_region_epoch(region.get_region_epoch().clone());
-    context.set_peer(peer.context("the region has no peer on the store")?.clone());
-    Ok(context)
 }
 
 fn put(context: kvrpcpb::Context, number: usize) -> kvrpcpb::RawPutRequest {

@@ -1,21 +1,17 @@
 //! Requests to a [`Trio`] whose regions split and move.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::client::{Client, Scan};
-use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
 use futures::future::{try_join, try_join_all};
-use grpcio::Environment;
-use kvproto::pdpb;
-use serde_json::{Value, json};
-use tokio::runtime::Runtime;
+use serde_json::json;
+use test_cluster::pd_api;
 use tokio::time::interval;
 
-use super::{Trio, key};
-use crate::client::connect;
+use super::{Pd, Trio, key};
+use crate::lab::Lab;
 use crate::random::Random;
 
 /// Enough to saturate a store, without which it splits no region.
@@ -25,40 +21,6 @@ const HOT_KEYS: usize = 40_000;
 /// which it could then not saturate on a small machine. A scan that skips deleted keys can.
 const HOT_KEYS_PER_ROW: usize = 400;
 const LOOK: Duration = Duration::from_millis(250);
-
-/// A client of the cluster's PD.
-struct Pd {
-    client: pdpb::PdClient,
-    endpoint: String,
-    header: pdpb::RequestHeader,
-}
-
-impl Pd {
-    async fn configure(&self, settings: Value) -> anyhow::Result<()> {
-        let (address, body) = (self.endpoint.parse()?, settings.to_string());
-        let set = test_cluster::request(address, "POST", "/pd/api/v1/config", &[], body.as_bytes());
-        let response = set.await?;
-        ensure!(
-            response.status == 200,
-            "PD rejected the settings: {response:?}"
-        );
-        Ok(())
-    }
-
-    /// Returns at most `limit` regions from the key `number` on.
-    async fn scan(&self, number: usize, limit: i32) -> anyhow::Result<Vec<pdpb::Region>> {
-        let mut request = pdpb::ScanRegionsRequest::default();
-        request.set_header(self.header.clone());
-        request.set_start_key(key(number));
-        request.set_limit(limit);
-        Ok(self
-            .client
-            .scan_regions_async(&request)?
-            .await?
-            .take_regions()
-            .into())
-    }
-}
 
 /// What has become of a hot range.
 #[derive(Default)]
@@ -85,32 +47,11 @@ async fn write_hot_range(client: &Client) -> anyhow::Result<()> {
 }
 
 impl Trio {
-    fn pd(&self, env: &Arc<Environment>) -> anyhow::Result<Pd> {
-        let first = self.members.values().next().context("no server")?;
-        let endpoint = first
-            .server
-            .pd_endpoints()
-            .pop()
-            .context("no PD endpoint")?;
-        let client = pdpb::PdClient::new(connect(env, &endpoint));
-        let members = client.get_members(&pdpb::GetMembersRequest::default())?;
-        let mut header = pdpb::RequestHeader::default();
-        header.set_cluster_id(members.get_header().get_cluster_id());
-        Ok(Pd {
-            client,
-            endpoint,
-            header,
-        })
-    }
-
     /// Reads a range of keys without a pause for `length`, and watches its regions and leaders.
-    pub(crate) fn spread_hot_range(
-        &self,
-        (tokio, env): (&Runtime, &Arc<Environment>),
-        length: Duration,
-    ) -> anyhow::Result<Spread> {
-        let pd = self.pd(env)?;
-        let client = tokio.block_on(Client::connect_with(self.client_config()?))?;
+    pub(crate) fn spread_hot_range(&self, lab: &Lab, length: Duration) -> anyhow::Result<Spread> {
+        let tokio = &lab.tokio;
+        let pd = Pd::connect(lab, self.pd)?;
+        let client = tokio.block_on(Client::connect(&self.pd.to_string()))?;
         tokio.block_on(write_hot_range(&client))?;
 
         let snapshot = tokio.block_on(client.snapshot())?;
@@ -129,7 +70,7 @@ impl Trio {
             anyhow::Ok(())
         };
         let watch = async {
-            pd.configure(json!({ "leader-schedule-limit": 4 })).await?;
+            pd_api::post(self.pd, "config", &json!({ "leader-schedule-limit": 4 })).await?;
 
             let mut looks = interval(LOOK);
             let mut leaders = Vec::new();
@@ -138,11 +79,7 @@ impl Trio {
             while began.elapsed() < length {
                 looks.tick().await;
 
-                let regions = pd.scan(0, 0).await?;
-                let stores = regions
-                    .iter()
-                    .map(|region| region.get_leader().get_store_id());
-                let current: Vec<u64> = stores.collect();
+                let current = pd.leader_stores(key(0)).await?;
                 if current == leaders {
                     continue;
                 }

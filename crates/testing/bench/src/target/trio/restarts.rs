@@ -3,23 +3,23 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use ::client::{Client, RawClient};
+use ::client::{Client, Config, RawClient};
 use futures::future::{join, join_all};
-use tokio::runtime::Runtime;
 use tokio::time::{interval, interval_at};
 
 use super::{PAUSE, REQUEST_MAX, TIMEOUT, Trio, VALUE, key};
+use crate::lab::Lab;
 
 impl Trio {
     /// Writes to every region during a rolling restart, with `rest` between two servers. Returns
     /// the latency of each successful write, with its retries, and the number of failed writes.
     pub(crate) fn restart_each(
         &mut self,
-        tokio: &Runtime,
+        lab: &Lab,
         rest: Duration,
     ) -> anyhow::Result<(Vec<Duration>, usize)> {
-        let config = self.client_config()?.timeout(REQUEST_MAX);
-        let client = tokio.block_on(Client::connect_with(config))?.raw();
+        let config = Config::new(&self.pd.to_string()).timeout(REQUEST_MAX);
+        let client = lab.tokio.block_on(Client::connect_with(config))?.raw();
 
         let is_over = Cell::new(false);
         let writers = (0..self.regions.len()).map(|number| write(&client, number, &is_over));
@@ -29,7 +29,7 @@ impl Trio {
             result
         };
 
-        let (writes, restarted) = tokio.block_on(async { join(join_all(writers), restarts).await });
+        let (writes, restarted) = lab.tokio.block_on(join(join_all(writers), restarts));
         restarted?;
 
         let writes = writes.concat();
