@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use tempfile::TempDir;
 use test_cluster::TikvServer;
 
+use crate::blocking::block_on;
 use crate::tap::{self, Requests};
 use crate::tidb::Tidb;
 use test_tools::mysql::Connection;
@@ -34,11 +35,7 @@ impl Cluster {
             .argument(format!("--log-file={}", log_file.display()))
             .config("[split]\nqps-threshold = 0");
 
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        let store = runtime.block_on(builder.start()).unwrap();
+        let store = block_on(builder.start()).unwrap();
 
         Some(Cluster {
             requests: tap::start(tap_listener, store.client_address()),

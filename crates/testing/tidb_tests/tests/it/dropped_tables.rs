@@ -4,13 +4,12 @@
 //! range rewrites the live data once for each table. The test asserts the bytes written, which do
 //! not depend on the machine's load, and only prints the CPU time.
 
-use std::process::Command;
+use test_cluster::TikvServer;
 
-use test_cluster::{TikvServer, binaries};
-
+use crate::blocking::{ctl, wait_until};
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;
-use crate::replicated::{ReplicatedCluster, wait_until};
+use crate::replicated::ReplicatedCluster;
 use test_tools::mysql::Connection;
 
 const DROPPED_TABLES: usize = 130;
@@ -70,10 +69,8 @@ fn load_table(sql: &mut Connection, table: &str, dataset: &Dataset) -> u64 {
 
 /// Moves all data of every store from the memtables into the SSTs of the last level.
 fn compact(cluster: &ReplicatedCluster) {
-    let output = Command::new(binaries::tikv_ctl().unwrap())
-        .args(["--pd", &cluster.servers[0].pd_endpoints()[0], "compact"])
-        .output()
-        .unwrap();
+    let pd_endpoints = cluster.servers[0].pd_endpoints();
+    let output = ctl(&pd_endpoints, "compact").output().unwrap();
 
     assert!(output.status.success(), "{output:?}");
 }

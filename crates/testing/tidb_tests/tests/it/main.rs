@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
 #![allow(clippy::disallowed_methods, reason = "they drive real processes")]
 
+mod blocking;
 mod br;
 mod checksums;
 mod cluster;

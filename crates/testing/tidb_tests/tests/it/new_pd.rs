@@ -1,27 +1,21 @@
 //! Moves the stores under a TiDB from a separate PD to embedded members, without PD's data, as
 //! after the loss of that PD.
 
-use std::process::{Command, Output};
+use std::process::Command;
 
 use test_cluster::{PdServer, Process, TikvServer, binaries, free_address};
 
+use crate::blocking::{block_on, ctl, wait_until};
 use crate::dataset::{self, COLUMNS, Dataset};
-use crate::replicated::wait_until;
 use crate::tidb::Tidb;
 
 const STORES: usize = 3;
 
-fn ctl(pd_endpoints: &[String], arguments: &[&str]) -> Output {
-    let mut command = Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", &pd_endpoints.join(",")]);
-
-    command.args(arguments).output().unwrap()
-}
-
 fn wait_until_healthy(pd_endpoints: &[String]) {
     // The exit code 3 means that this machine's disk is low on space, and nothing else.
     wait_until("the cluster is healthy", || {
-        matches!(ctl(pd_endpoints, &["status"]).status.code(), Some(0 | 3))
+        let output = ctl(pd_endpoints, "status").output().unwrap();
+        matches!(output.status.code(), Some(0 | 3))
     });
 }
 
@@ -46,16 +40,12 @@ fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
     let Some(program) = test_tools::skip::program("TIDB_SERVER") else {
         return;
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
 
-    let mut old_pd = runtime.block_on(PdServer::start()).unwrap();
+    let mut old_pd = block_on(PdServer::start()).unwrap();
     let old_endpoints = [old_pd.address().to_string()];
     let start_store = |_| {
         let builder = TikvServer::builder().pd_endpoints(&old_endpoints[0]);
-        runtime.block_on(builder.start()).unwrap()
+        block_on(builder.start()).unwrap()
     };
     let mut stores = Vec::from_iter((0..STORES).map(start_store));
 
@@ -68,15 +58,15 @@ fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
     sql.run("insert into serial values (), (), ()");
     let ts_before = sql.current_ts();
     wait_until("every region has three replicas", || {
-        let listing = ctl(&old_endpoints, &["regions", "--unhealthy"]).stdout;
-        String::from_utf8_lossy(&listing).contains("(0 found)")
+        let listing = ctl(&old_endpoints, "regions --unhealthy").output().unwrap();
+        String::from_utf8_lossy(&listing.stdout).contains("(0 found)")
     });
 
     drop(tidb);
     for store in &mut stores {
-        runtime.block_on(store.stop()).unwrap();
+        block_on(store.stop()).unwrap();
     }
-    runtime.block_on(old_pd.stop()).unwrap();
+    block_on(old_pd.stop()).unwrap();
 
     let endpoints = Vec::from_iter(stores.iter().map(|_| free_address().to_string()));
     let mut processes = Vec::new();
@@ -93,8 +83,8 @@ fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
             .iter()
             .map(|store| store.status_address().to_string()),
     );
-    let recover = ["recover", "--yes", "--stores", &statuses.join(",")];
-    let output = ctl(&endpoints, &recover);
+    let recover = format!("recover --yes --stores {}", statuses.join(","));
+    let output = ctl(&endpoints, &recover).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     wait_until_healthy(&endpoints);
 

@@ -2,41 +2,17 @@
 
 use std::time::Duration;
 
-use test_cluster::{Cluster, Process, TikvServer, pd_api};
-use tokio::runtime::Runtime;
-use tokio::time::Instant;
+use test_cluster::{Cluster, TikvServer, pd_api};
 
+use crate::blocking::{block_on, wait_until};
 use crate::tidb::Tidb;
 
 const SERVERS: usize = 3;
-const WAIT_TIME_MAX: Duration = Duration::from_secs(600);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Polls `is_reached` until it returns true, and fails the test after ten minutes.
-#[track_caller]
-pub(crate) fn wait_until(goal: &str, mut is_reached: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIME_MAX;
-
-    while !is_reached() {
-        assert!(Instant::now() < deadline, "timed out waiting until {goal}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
-/// Sends SIGTERM, and waits until the process has exited.
-pub(crate) fn terminate(process: &mut Process) {
-    process.terminate().unwrap();
-
-    wait_until("the process has exited", || {
-        process.exit_status().unwrap().is_some()
-    });
-}
 
 /// Each server has a PD member and a replica of every region.
 pub(crate) struct ReplicatedCluster {
     pub(crate) tidb: Tidb,
     pub(crate) servers: Vec<TikvServer>,
-    runtime: Runtime,
 }
 
 impl ReplicatedCluster {
@@ -44,13 +20,9 @@ impl ReplicatedCluster {
     /// the failure of any one. Returns `None` if there is no TiDB to start.
     pub(crate) fn start(server_config: &str) -> Option<ReplicatedCluster> {
         let program = test_tools::skip::program("TIDB_SERVER")?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
 
         let builder = || TikvServer::builder().config(server_config);
-        let cluster = runtime.block_on(Cluster::start_from(builder)).unwrap();
+        let cluster = block_on(Cluster::start_from(builder)).unwrap();
         let mut tidb = Tidb::start(&program, &cluster.pd_endpoints(), "");
 
         // TiDB has split regions for its own tables.
@@ -66,14 +38,13 @@ impl ReplicatedCluster {
         Some(ReplicatedCluster {
             tidb,
             servers: cluster.servers,
-            runtime,
         })
     }
 
     /// Kills a server with SIGKILL. Fails if it has exited by itself, which a restart would hide.
     pub(crate) fn kill(&mut self, server_index: usize) {
         let server = &mut self.servers[server_index];
-        if let Ok(status) = self.runtime.block_on(server.wait(Duration::ZERO)) {
+        if let Ok(status) = block_on(server.wait(Duration::ZERO)) {
             panic!("server {server_index} has exited by itself: {status}");
         }
 
@@ -83,7 +54,7 @@ impl ReplicatedCluster {
     /// Starts a killed server on its data, and waits until it is ready.
     pub(crate) fn restart(&mut self, server_index: usize) {
         let server = &mut self.servers[server_index];
-        self.runtime.block_on(server.restart()).unwrap();
+        block_on(server.restart()).unwrap();
     }
 
     pub(crate) fn pd_endpoints(&self) -> Vec<String> {
@@ -98,21 +69,13 @@ impl ReplicatedCluster {
         let settings = serde_json::from_str(settings).unwrap();
         let change = pd_api::post(self.servers[0].pd_address(), "config", &settings);
 
-        self.runtime.block_on(change).unwrap();
-    }
-
-    /// Starts another cluster, of one server and a TiDB.
-    pub(crate) fn start_second(&self) -> Option<(Tidb, TikvServer)> {
-        let program = test_tools::skip::program("TIDB_SERVER")?;
-        let server = self.runtime.block_on(TikvServer::start()).unwrap();
-
-        Some((Tidb::start(&program, &server.pd_endpoints(), ""), server))
+        block_on(change).unwrap();
     }
 
     /// Returns the body of a response from PD's HTTP API.
     pub(crate) fn get_from_pd(&self, path: &str) -> String {
         let address = self.servers[0].pd_address();
-        let response = self.runtime.block_on(test_cluster::get(address, path));
+        let response = block_on(test_cluster::get(address, path));
 
         response.unwrap().body
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use test_cluster::{Process, free_address};
 
-use crate::replicated::{terminate, wait_until};
+use crate::blocking::{terminate, wait_until};
 use crate::tidb::Tidb;
 
 /// A running TiCDC. Dropping it kills it.

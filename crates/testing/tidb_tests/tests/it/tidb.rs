@@ -1,4 +1,4 @@
-//! A `tidb-server` process on loopback. It does not start the cluster that it runs on.
+//! A `tidb-server` process on loopback.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use test_cluster::{Process, free_address};
+use test_cluster::{Process, TikvServer, free_address};
 
 use test_tools::mysql::Connection;
 
-use crate::replicated::terminate;
+use crate::blocking::{block_on, terminate};
 
 const START_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -47,6 +47,13 @@ impl Tidb {
             address,
             home,
         }
+    }
+
+    /// Starts a cluster of one server, and a TiDB on it.
+    pub(crate) fn start_with_server(program: &Path) -> (Tidb, TikvServer) {
+        let server = block_on(TikvServer::start()).unwrap();
+
+        (Tidb::start(program, &server.pd_endpoints(), ""), server)
     }
 
     /// Returns the address of the MySQL port.

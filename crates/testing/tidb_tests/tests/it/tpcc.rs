@@ -8,7 +8,7 @@ use std::process::Command;
 use test_cluster::Process;
 use test_tools::mysql::Connection;
 
-use crate::replicated::terminate;
+use crate::blocking::terminate;
 use crate::tidb::Tidb;
 
 pub(crate) const DATABASE: &str = "tpcc";

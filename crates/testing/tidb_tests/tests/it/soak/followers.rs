@@ -13,9 +13,11 @@ use test_tools::skip::program;
 
 use super::jobs::Progress;
 use super::{admin_check_tables, kill_one_server, soak_length};
+use crate::blocking::wait_until;
 use crate::br::Br;
-use crate::replicated::{ReplicatedCluster, wait_until};
+use crate::replicated::ReplicatedCluster;
 use crate::ticdc::Ticdc;
+use crate::tidb::Tidb;
 use crate::tpcc::{self, DATABASE, Tpcc, digests};
 
 const SPLITS: [&str; 2] = [
@@ -56,7 +58,8 @@ fn disturb(source: &mut ReplicatedCluster, progress: &Progress) -> u64 {
 
 #[test]
 fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
-    let [Some(go_tpc), Some(ticdc), Some(br)] = ["GO_TPC", "TICDC", "BR"].map(program) else {
+    let programs = ["GO_TPC", "TICDC", "BR", "TIDB_SERVER"].map(program);
+    let [Some(go_tpc), Some(ticdc), Some(br), Some(tidb)] = programs else {
         return;
     };
     let Some(mut source) = ReplicatedCluster::start("") else {
@@ -69,7 +72,7 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     let mut sql = source.tidb.connect();
     sql.run("set global tidb_gc_life_time = '24h'");
 
-    let (mut replica, replica_server) = source.start_second().unwrap();
+    let (mut replica, replica_server) = Tidb::start_with_server(&tidb);
     let mut replica_sql = replica.connect();
     let ticdc = Ticdc::start(&ticdc, &pd, source.tidb.directory());
     ticdc.create_changefeed(&replica);
@@ -114,7 +117,7 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     wait_until("the log has the middle", || br.log_end(&pd) >= middle);
     br.run(&pd, "log stop --task-name=all");
 
-    let (mut restored, restored_server) = source.start_second().unwrap();
+    let (mut restored, restored_server) = Tidb::start_with_server(&tidb);
     let mut restored_sql = restored.connect();
     let restore =
         format!("restore point -s {log} --full-backup-storage={full} --restored-ts={middle}");

@@ -12,9 +12,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::blocking::wait_until;
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;
-use crate::replicated::wait_until;
 use crate::tidb::Tidb;
 use crate::tpcc;
 use test_tools::mysql::{Connection, Rows};

@@ -8,6 +8,7 @@ use test_cluster::{TikvServer, pd_api};
 use test_tools::skip::program;
 
 use super::site::{Move, Site};
+use crate::blocking::block_on;
 
 /// What the commands print before each step.
 const TAKE_OVER_STEPS: [&str; 6] = [
@@ -96,7 +97,7 @@ fn start() -> Option<(Site, Counter)> {
     let in_an_hour = (now.as_millis() + 3_600_000) << 18;
     let body = json!({ "tso": in_an_hour.to_string() });
     let reset = pd_api::post(site.tikv_pd.address(), "admin/reset-ts", &body);
-    site.runtime.block_on(reset).unwrap();
+    block_on(reset).unwrap();
 
     let mut counter = Counter::default();
     counter.increment(&site, Move::HandBack);
@@ -184,11 +185,10 @@ fn blocked_move_changes_nothing() {
 
     let scheduler = json!({ "name": "shuffle-leader-scheduler" });
     let added = pd_api::post(site.tikv_pd.address(), "schedulers", &scheduler);
-    site.runtime.block_on(added).unwrap();
+    block_on(added).unwrap();
 
     let builder = TikvServer::builder().pd_endpoints(site.tikv_pd.endpoints().join(","));
-    site.stores
-        .push(site.runtime.block_on(builder.start()).unwrap());
+    site.stores.push(block_on(builder.start()).unwrap());
 
     let blockers = site.rehearse(Move::TakeOver)["blockers"].to_string();
     let output = site.command(Move::TakeOver).output().unwrap();

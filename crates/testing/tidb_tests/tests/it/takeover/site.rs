@@ -7,9 +7,8 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::{Process, TikvServer, binaries, free_address, last_document, pd_api};
-use tokio::runtime::Runtime;
 
-use crate::replicated::wait_until;
+use crate::blocking::{block_on, ctl, wait_until};
 
 const SERVERS: usize = 3;
 
@@ -95,11 +94,7 @@ impl PdGroup {
 
     /// Returns `tikv-ctl` with `--pd` for this group, and these words.
     pub(super) fn ctl(&self, words: &str) -> Command {
-        let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command.args(["--pd", &self.endpoints().join(",")]);
-
-        command.args(words.split(' '));
-        command
+        ctl(&self.endpoints(), words)
     }
 
     /// Returns whether PD gives a timestamp within some seconds.
@@ -130,17 +125,11 @@ pub(super) struct Site {
     pub(super) stores: Vec<TikvServer>,
     pub(super) tikv_pd: PdGroup,
     pub(super) own_pd: PdGroup,
-    pub(super) runtime: Runtime,
 }
 
 impl Site {
     /// Returns when every region has three replicas. Store `n` has the label `zone=zn`.
     pub(super) fn start(tikv_pd_server: &Path) -> Site {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-
         let tikv_pd = PdGroup::start(tikv_pd_server.to_owned(), &[]);
         let own_pd = PdGroup::start(binaries::pd_server().unwrap(), &["--wait-for-init"]);
         let endpoints = [tikv_pd.endpoints(), own_pd.endpoints()].concat().join(",");
@@ -148,18 +137,16 @@ impl Site {
         let start_store = |index| {
             let builder = TikvServer::builder().pd_endpoints(&endpoints);
             let builder = builder.argument(format!("--labels=zone=z{index}"));
-            runtime.block_on(builder.start()).unwrap()
+            block_on(builder.start()).unwrap()
         };
         let stores = (0..SERVERS).map(start_store).collect();
 
-        let replicated = pd_api::until_replicated(tikv_pd.address(), SERVERS);
-        runtime.block_on(replicated).unwrap();
+        block_on(pd_api::until_replicated(tikv_pd.address(), SERVERS)).unwrap();
 
         Site {
             stores,
             tikv_pd,
             own_pd,
-            runtime,
         }
     }
 

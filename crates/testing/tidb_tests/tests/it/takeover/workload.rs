@@ -11,13 +11,13 @@ use std::time::Duration;
 use runtime::Clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{TikvServer, pd_api};
+use test_cluster::pd_api;
 use test_tools::mysql::Connection;
 use test_tools::skip::program;
 
 use super::site::{Move, Site};
+use crate::blocking::{block_on, wait_until};
 use crate::br::Br;
-use crate::replicated::wait_until;
 use crate::ticdc::Ticdc;
 use crate::tidb::Tidb;
 use crate::tpcc::{self, DATABASE, Tpcc, digests};
@@ -42,13 +42,6 @@ impl Programs {
         let ticdc = Ticdc::start(&self.ticdc, pd_endpoints, self.home.path());
 
         Clients { sql, tidb, ticdc }
-    }
-
-    /// Starts a cluster of one server and a TiDB.
-    fn start_cluster(&self, site: &Site) -> (Tidb, TikvServer) {
-        let server = site.runtime.block_on(TikvServer::start()).unwrap();
-
-        (Tidb::start(&self.tidb, &server.pd_endpoints(), ""), server)
     }
 }
 
@@ -112,7 +105,7 @@ impl Clients {
 fn gc_safe_point(site: &Site, direction: Move) -> Value {
     let listing = pd_api::get(site.destination(direction).address(), "gc/safepoint");
 
-    site.runtime.block_on(listing).unwrap()["gc_safe_point"].take()
+    block_on(listing).unwrap()["gc_safe_point"].take()
 }
 
 /// Stops the clients, moves the cluster, and starts them on the other PD.
@@ -186,7 +179,7 @@ fn tpcc_changefeed_and_log_backup_continue_through_a_takeover_and_back() {
         .run("create resource group sales ru_per_sec = 1000000");
     clients.sql.run("alter user root resource group sales");
 
-    let (mut replica, replica_server) = programs.start_cluster(&site);
+    let (mut replica, replica_server) = Tidb::start_with_server(&programs.tidb);
     let mut replica_sql = replica.connect();
     clients.ticdc.create_changefeed(&replica);
     br.run(
@@ -242,7 +235,7 @@ fn tpcc_changefeed_and_log_backup_continue_through_a_takeover_and_back() {
         br.log_end(&old_endpoints) >= between_ts
     });
 
-    let (mut restored, restored_server) = programs.start_cluster(&site);
+    let (mut restored, restored_server) = Tidb::start_with_server(&programs.tidb);
     let mut restored_sql = restored.connect();
     let restore = format!(
         "restore point -s {log} --full-backup-storage={full} --restored-ts={between_ts} \
