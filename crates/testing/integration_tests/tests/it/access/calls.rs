@@ -162,8 +162,7 @@ async fn every_rpc_needs_its_role() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_http_path_needs_its_role() {
-    let site = Site::start(2, "").await;
-    site.enforce(&GRANTS);
+    let site = Site::enforcing(2, &GRANTS).await;
 
     let ports = [
         ("HTTP paths of PD", site.pd_address(0)),
@@ -211,8 +210,7 @@ async fn every_http_path_needs_its_role() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pd_leader_sees_the_client_of_a_forwarded_http_request() {
-    let site = Site::start(2, "").await;
-    site.enforce(&[]);
+    let site = Site::enforcing(2, &[]).await;
 
     let body = br#"{"name": "app", "role": "read"}"#;
     let trust = site.trust(ROOT);

@@ -4,7 +4,9 @@ use client::{Gateway, KeySpan};
 use futures::StreamExt as _;
 use serde_json::Value;
 use test_cluster::{Trust, get};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
+};
 use txn_types::reserved;
 
 use super::locks::hold_lock;
@@ -18,12 +20,28 @@ const GRANTS: [&str; 3] = [
 ];
 
 async fn start_site() -> Site {
-    let mut site = Site::new();
-    let server = site.server("node", "").with_api().start().await.unwrap();
+    start_with("", &GRANTS).await
+}
 
-    site.servers.push(server);
-    site.enforce(&GRANTS);
+async fn start_with(config: &str, grants: &[&str]) -> Site {
+    let mut site = Site::new();
+    site.add(site.server("node", config).with_api()).await;
+    site.enforce(grants);
     site
+}
+
+/// Opens a connection with the certificate `name`, and sends the head of a request.
+async fn send_head(
+    site: &Site,
+    name: &str,
+    head: &str,
+) -> anyhow::Result<impl AsyncRead + Unpin + use<>> {
+    let address = site.servers[0].api_address();
+    let mut connection = site.trust(name).connect(address).await?;
+
+    let head = format!("{head}\r\nHost: localhost\r\n\r\n");
+    connection.write_all(head.as_bytes()).await?;
+    Ok(connection)
 }
 
 /// Returns whether the policy rejects a request, such as `GET /v1/kv`.
@@ -135,16 +153,9 @@ async fn transaction_needs_its_role_on_every_key_of_both_lists() {
 async fn client_without_a_certificate_gets_no_response() {
     let site = start_site().await;
     let address = site.servers[0].api_address();
-    let [ca, ..] = site.files(ROOT);
 
     assert!(get(address, "/v1/kv").await.is_err());
-    assert!(
-        Trust::anonymous(&ca)
-            .unwrap()
-            .get(address, "/v1/kv")
-            .await
-            .is_err()
-    );
+    assert!(site.anonymous().get(address, "/v1/kv").await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -171,22 +182,12 @@ async fn watch_sends_no_change_after_its_role_is_revoked() {
 
 #[tokio::test]
 async fn unfinished_requests_and_watches_of_one_name_leave_room_for_others() {
-    let mut site = Site::new();
-    let server = site.server("node", "[api]\nmax-watches = 4\n").with_api();
-    site.servers.push(server.start().await.unwrap());
-    site.enforce(&[&GRANTS[..], &["other feed --prefix b/"]].concat());
+    let grants = [&GRANTS[..], &["other feed --prefix b/"]].concat();
+    let site = start_with("[api]\nmax-watches = 4\n", &grants).await;
 
     let mut connections = Vec::new();
     let mut status_of = async |name: &str, head: &str| {
-        let connection = site
-            .trust(name)
-            .connect(site.servers[0].api_address())
-            .await;
-        let mut connection = connection.unwrap();
-        connection
-            .write_all(format!("{head}\r\nHost: localhost\r\n\r\n").as_bytes())
-            .await
-            .unwrap();
+        let mut connection = send_head(&site, name, head).await.unwrap();
 
         let mut line = *b"HTTP/1.1 000";
         connection.read_exact(&mut line).await.unwrap();
@@ -218,22 +219,11 @@ async fn unfinished_requests_and_watches_of_one_name_leave_room_for_others() {
 #[tokio::test]
 async fn idle_connections_of_one_name_leave_room_for_others() {
     // RocksDB may take all files, so the API has its minimum of 16 connections.
-    let mut site = Site::new();
-    let server = site
-        .server("node", "[rocksdb]\nmax-open-files = 2000000000\n")
-        .with_api();
-    site.servers.push(server.start().await.unwrap());
-    site.enforce(&GRANTS);
+    let site = start_with("[rocksdb]\nmax-open-files = 2000000000\n", &GRANTS).await;
 
     let connect = async |name: &str| {
-        let mut connection = site
-            .trust(name)
-            .connect(site.servers[0].api_address())
-            .await
-            .ok()?;
-
-        let probe = b"GET /v1/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
-        connection.write_all(probe).await.ok()?;
+        let probe = "GET /v1/health HTTP/1.1";
+        let mut connection = send_head(&site, name, probe).await.ok()?;
         connection.read_u8().await.ok()?;
         Some(connection)
     };
@@ -252,19 +242,12 @@ async fn watches_of_one_name_share_few_feeds_and_pass_the_locks_between_them() {
     const WATCHES: usize = 12;
 
     let site = start_site().await;
-    let server = &site.servers[0];
     let keys = Vec::from_iter((0..WATCHES).map(|number| format!("a/{number:02}")));
 
     let mut watches = Vec::new();
     for key in &keys {
-        let mut connection = site
-            .trust("watcher")
-            .connect(server.api_address())
-            .await
-            .unwrap();
-
-        let request = format!("GET /v1/watch?key={key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-        connection.write_all(request.as_bytes()).await.unwrap();
+        let head = format!("GET /v1/watch?key={key} HTTP/1.1");
+        let mut connection = send_head(&site, "watcher", &head).await.unwrap();
         connection.read_u8().await.unwrap();
         watches.push(BufReader::new(connection).lines());
     }

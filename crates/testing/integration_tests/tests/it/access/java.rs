@@ -6,6 +6,7 @@ use std::process::Command;
 use test_case::test_case;
 
 use super::site::Site;
+use crate::operations::site::output_of;
 
 #[test_case("raw", "app write --raw --prefix a/")]
 #[test_case("txn", "app write --prefix a/")]
@@ -14,8 +15,7 @@ async fn java_client_works_within_its_grant_and_retries_no_rejection(api: &str, 
     let Some(class_path) = test_tools::skip::program("JAVA_CLIENT") else {
         return;
     };
-    let site = Site::start(1, "").await;
-    site.enforce(&[grant]);
+    let site = Site::enforcing(1, &[grant]).await;
 
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/Roles.java");
     let mut java = Command::new("java");
@@ -23,7 +23,5 @@ async fn java_client_works_within_its_grant_and_retries_no_rejection(api: &str, 
     java.args([&site.pd_endpoints()[0], api]);
     java.args(site.files("app"));
 
-    let output = java.output().unwrap();
-    print!("{}", String::from_utf8_lossy(&output.stdout));
-    assert!(output.status.success(), "{output:?}");
+    print!("{}", output_of(&mut java));
 }

@@ -8,14 +8,16 @@ use std::collections::BTreeSet;
 use client::{KeyForm, ToolClient};
 use kvproto::{coprocessor, kvrpcpb as pb};
 use protobuf::descriptor::FileDescriptorSet;
-use protobuf::{Message, RepeatedField};
+use protobuf::{Message as _, RepeatedField};
 use test_support::sample::request_of;
 use test_support::varint::varint;
+use test_tools::requests::{pair, put, range};
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 use txn_types::KeyRange;
 
 use super::site::{Outcome, ROOT, Route, Site, TIMEOUT, reference_table};
+use crate::wire::Rpc;
 
 /// The granted prefix is `a/`.
 const OWN: &[u8] = b"a/3";
@@ -29,33 +31,26 @@ const STATUS_CHECKS: [&str; 2] = ["KvCheckTxnStatus", "KvCleanup"];
 /// The name of an RPC, and a request that has the probe in one field.
 type Sample = (&'static str, Vec<u8>);
 
-/// `sample!(Rpc, Request { field: value, … })`
+/// `sample!(Request { field: value, … })`
 macro_rules! sample {
-    ($rpc:ident, $request:path { $($field:ident: $value:expr),* }) => {{
+    ($request:path { $($field:ident: $value:expr),* }) => {{
         let mut request = <$request>::default();
         $(request.$field = $value.into();)*
-        (stringify!($rpc), request.write_to_bytes().unwrap())
+        sample_of(&request)
     }};
+}
+
+fn sample_of<R: Rpc>(request: &R) -> Sample {
+    let name = R::PATH.strip_prefix("/tikvpb.Tikv/").unwrap();
+    (name, request.write_to_bytes().unwrap())
 }
 
 fn list<T>(first: T, second: T) -> RepeatedField<T> {
     vec![first, second].into()
 }
 
-fn range(start: &[u8], end: &[u8]) -> pb::KeyRange {
-    let mut range = pb::KeyRange::default();
-    range.set_start_key(start.to_vec());
-    range.set_end_key(end.to_vec());
-    range
-}
-
 fn mutations(probe: &[u8]) -> RepeatedField<pb::Mutation> {
-    let mutation = |key: &[u8]| {
-        let mut mutation = pb::Mutation::default();
-        mutation.set_key(key.to_vec());
-        mutation
-    };
-    list(mutation(OWN), mutation(probe))
+    list(put(OWN, ""), put(probe, ""))
 }
 
 fn coprocessor_samples(start: &[u8], end: &[u8]) -> Vec<Sample> {
@@ -66,139 +61,85 @@ fn coprocessor_samples(start: &[u8], end: &[u8]) -> Vec<Sample> {
     let mut task = coprocessor::StoreBatchTask::default();
     task.mut_ranges().push(range.clone());
 
-    vec![
-        sample!(
-            Coprocessor,
-            coprocessor::Request {
-                start_ts: 1_u64,
-                ranges: vec![range.clone()]
-            }
-        ),
-        sample!(
-            Coprocessor,
-            coprocessor::Request {
-                start_ts: 1_u64,
-                tasks: vec![task]
-            }
-        ),
-        sample!(
-            CoprocessorStream,
-            coprocessor::Request {
-                start_ts: 1_u64,
-                ranges: vec![range]
-            }
-        ),
-    ]
+    let direct = sample!(coprocessor::Request {
+        start_ts: 1_u64,
+        ranges: vec![range]
+    });
+    let in_task = sample!(coprocessor::Request {
+        start_ts: 1_u64,
+        tasks: vec![task]
+    });
+    let streamed = ("CoprocessorStream", direct.1.clone());
+
+    vec![direct, in_task, streamed]
 }
 
 fn transactional_samples(probe: &[u8]) -> Vec<Sample> {
     let keys = || list(OWN.to_vec(), probe.to_vec());
 
     let mut samples = vec![
-        sample!(KvGet, pb::GetRequest { key: probe }),
-        sample!(KvBatchGet, pb::BatchGetRequest { keys: keys() }),
-        sample!(KvBufferBatchGet, pb::BufferBatchGetRequest { keys: keys() }),
-        sample!(MvccGetByKey, pb::MvccGetByKeyRequest { key: probe }),
-        sample!(
-            KvPrewrite,
-            pb::PrewriteRequest {
-                primary_lock: OWN,
-                mutations: mutations(probe)
-            }
-        ),
-        sample!(
-            KvPrewrite,
-            pb::PrewriteRequest {
-                primary_lock: probe,
-                mutations: mutations(OWN)
-            }
-        ),
-        sample!(
-            KvPrewrite,
-            pb::PrewriteRequest {
-                primary_lock: OWN,
-                secondaries: keys()
-            }
-        ),
-        sample!(
-            KvPessimisticLock,
-            pb::PessimisticLockRequest {
-                primary_lock: probe
-            }
-        ),
-        sample!(
-            KvPessimisticLock,
-            pb::PessimisticLockRequest {
-                primary_lock: OWN,
-                mutations: mutations(probe)
-            }
-        ),
-        sample!(KvFlush, pb::FlushRequest { primary_key: probe }),
-        sample!(
-            KvFlush,
-            pb::FlushRequest {
-                primary_key: OWN,
-                mutations: mutations(probe)
-            }
-        ),
-        sample!(KvCommit, pb::CommitRequest { keys: keys() }),
-        sample!(KvBatchRollback, pb::BatchRollbackRequest { keys: keys() }),
-        sample!(
-            KVPessimisticRollback,
-            pb::PessimisticRollbackRequest { keys: keys() }
-        ),
-        sample!(KvResolveLock, pb::ResolveLockRequest { keys: keys() }),
-        sample!(
-            KvCheckSecondaryLocks,
-            pb::CheckSecondaryLocksRequest { keys: keys() }
-        ),
-        sample!(
-            KvTxnHeartBeat,
-            pb::TxnHeartBeatRequest {
-                primary_lock: probe
-            }
-        ),
-        sample!(SplitRegion, pb::SplitRegionRequest { split_keys: keys() }),
+        sample!(pb::GetRequest { key: probe }),
+        sample!(pb::BatchGetRequest { keys: keys() }),
+        sample!(pb::BufferBatchGetRequest { keys: keys() }),
+        sample!(pb::MvccGetByKeyRequest { key: probe }),
+        sample!(pb::PrewriteRequest {
+            primary_lock: OWN,
+            mutations: mutations(probe)
+        }),
+        sample!(pb::PrewriteRequest {
+            primary_lock: probe,
+            mutations: mutations(OWN)
+        }),
+        sample!(pb::PrewriteRequest {
+            primary_lock: OWN,
+            secondaries: keys()
+        }),
+        sample!(pb::PessimisticLockRequest {
+            primary_lock: probe
+        }),
+        sample!(pb::PessimisticLockRequest {
+            primary_lock: OWN,
+            mutations: mutations(probe)
+        }),
+        sample!(pb::FlushRequest { primary_key: probe }),
+        sample!(pb::FlushRequest {
+            primary_key: OWN,
+            mutations: mutations(probe)
+        }),
+        sample!(pb::CommitRequest { keys: keys() }),
+        sample!(pb::BatchRollbackRequest { keys: keys() }),
+        sample!(pb::PessimisticRollbackRequest { keys: keys() }),
+        sample!(pb::ResolveLockRequest { keys: keys() }),
+        sample!(pb::CheckSecondaryLocksRequest { keys: keys() }),
+        sample!(pb::TxnHeartBeatRequest {
+            primary_lock: probe
+        }),
+        sample!(pb::SplitRegionRequest { split_keys: keys() }),
     ];
 
     for (start, end) in [(OWN, probe), (probe, OWN)] {
         samples.extend(coprocessor_samples(start, end));
         samples.extend([
-            sample!(
-                KvScan,
-                pb::ScanRequest {
-                    start_key: start,
-                    end_key: end
-                }
-            ),
-            sample!(
-                KvScan,
-                pb::ScanRequest {
-                    start_key: start,
-                    end_key: end,
-                    reverse: true
-                }
-            ),
-            sample!(
-                KvScanLock,
-                pb::ScanLockRequest {
-                    start_key: start,
-                    end_key: end
-                }
-            ),
-            sample!(
-                KvDeleteRange,
-                pb::DeleteRangeRequest {
-                    start_key: start,
-                    end_key: end
-                }
-            ),
-            sample!(
-                ReadIndex,
-                pb::ReadIndexRequest {
-                    ranges: list(range(OWN, OWN), range(start, end))
-                }
-            ),
+            sample!(pb::ScanRequest {
+                start_key: start,
+                end_key: end
+            }),
+            sample!(pb::ScanRequest {
+                start_key: start,
+                end_key: end,
+                reverse: true
+            }),
+            sample!(pb::ScanLockRequest {
+                start_key: start,
+                end_key: end
+            }),
+            sample!(pb::DeleteRangeRequest {
+                start_key: start,
+                end_key: end
+            }),
+            sample!(pb::ReadIndexRequest {
+                ranges: list(range(OWN, OWN), range(start, end))
+            }),
         ]);
     }
     samples
@@ -206,76 +147,50 @@ fn transactional_samples(probe: &[u8]) -> Vec<Sample> {
 
 fn raw_samples(probe: &[u8]) -> Vec<Sample> {
     let keys = || list(OWN.to_vec(), probe.to_vec());
-    let pair = |key: &[u8]| {
-        let mut pair = pb::KvPair::default();
-        pair.set_key(key.to_vec());
-        pair
-    };
 
     let mut samples = vec![
-        sample!(RawGet, pb::RawGetRequest { key: probe }),
-        sample!(RawGetKeyTTL, pb::RawGetKeyTTLRequest { key: probe }),
-        sample!(RawPut, pb::RawPutRequest { key: probe }),
-        sample!(RawDelete, pb::RawDeleteRequest { key: probe }),
-        sample!(RawCompareAndSwap, pb::RawCASRequest { key: probe }),
-        sample!(RawBatchGet, pb::RawBatchGetRequest { keys: keys() }),
-        sample!(RawBatchDelete, pb::RawBatchDeleteRequest { keys: keys() }),
-        sample!(
-            RawBatchPut,
-            pb::RawBatchPutRequest {
-                pairs: list(pair(OWN), pair(probe))
-            }
-        ),
-        sample!(
-            SplitRegion,
-            pb::SplitRegionRequest {
-                split_keys: keys(),
-                is_raw_kv: true
-            }
-        ),
+        sample!(pb::RawGetRequest { key: probe }),
+        sample!(pb::RawGetKeyTTLRequest { key: probe }),
+        sample!(pb::RawPutRequest { key: probe }),
+        sample!(pb::RawDeleteRequest { key: probe }),
+        sample!(pb::RawCASRequest { key: probe }),
+        sample!(pb::RawBatchGetRequest { keys: keys() }),
+        sample!(pb::RawBatchDeleteRequest { keys: keys() }),
+        sample!(pb::RawBatchPutRequest {
+            pairs: list(pair(OWN, ""), pair(probe, ""))
+        }),
+        sample!(pb::SplitRegionRequest {
+            split_keys: keys(),
+            is_raw_kv: true
+        }),
         // The first range ends where the second begins.
-        sample!(
-            RawBatchScan,
-            pb::RawBatchScanRequest {
-                ranges: list(range(OWN, b""), range(probe, OWN))
-            }
-        ),
+        sample!(pb::RawBatchScanRequest {
+            ranges: list(range(OWN, b""), range(probe, OWN))
+        }),
     ];
 
     for (start, end) in [(OWN, probe), (probe, OWN)] {
         let ranges = || list(range(OWN, OWN), range(start, end));
         samples.extend([
-            sample!(
-                RawScan,
-                pb::RawScanRequest {
-                    start_key: start,
-                    end_key: end
-                }
-            ),
-            sample!(
-                RawScan,
-                pb::RawScanRequest {
-                    start_key: start,
-                    end_key: end,
-                    reverse: true
-                }
-            ),
-            sample!(
-                RawDeleteRange,
-                pb::RawDeleteRangeRequest {
-                    start_key: start,
-                    end_key: end
-                }
-            ),
-            sample!(RawBatchScan, pb::RawBatchScanRequest { ranges: ranges() }),
-            sample!(
-                RawBatchScan,
-                pb::RawBatchScanRequest {
-                    ranges: ranges(),
-                    reverse: true
-                }
-            ),
-            sample!(RawChecksum, pb::RawChecksumRequest { ranges: ranges() }),
+            sample!(pb::RawScanRequest {
+                start_key: start,
+                end_key: end
+            }),
+            sample!(pb::RawScanRequest {
+                start_key: start,
+                end_key: end,
+                reverse: true
+            }),
+            sample!(pb::RawDeleteRangeRequest {
+                start_key: start,
+                end_key: end
+            }),
+            sample!(pb::RawBatchScanRequest { ranges: ranges() }),
+            sample!(pb::RawBatchScanRequest {
+                ranges: ranges(),
+                reverse: true
+            }),
+            sample!(pb::RawChecksumRequest { ranges: ranges() }),
         ]);
     }
     samples
@@ -284,38 +199,26 @@ fn raw_samples(probe: &[u8]) -> Vec<Sample> {
 /// Requests for granted keys in the column family of locks.
 fn lock_cf_samples() -> Vec<Sample> {
     vec![
-        sample!(
-            RawGet,
-            pb::RawGetRequest {
-                key: OWN,
-                cf: "lock"
-            }
-        ),
-        sample!(
-            RawPut,
-            pb::RawPutRequest {
-                key: OWN,
-                cf: "lock"
-            }
-        ),
-        sample!(RawBatchPut, pb::RawBatchPutRequest { cf: "lock" }),
-        sample!(RawBatchScan, pb::RawBatchScanRequest { cf: "lock" }),
-        sample!(
-            RawScan,
-            pb::RawScanRequest {
-                start_key: OWN,
-                end_key: OWN,
-                cf: "lock"
-            }
-        ),
-        sample!(
-            RawDeleteRange,
-            pb::RawDeleteRangeRequest {
-                start_key: OWN,
-                end_key: OWN,
-                cf: "lock"
-            }
-        ),
+        sample!(pb::RawGetRequest {
+            key: OWN,
+            cf: "lock"
+        }),
+        sample!(pb::RawPutRequest {
+            key: OWN,
+            cf: "lock"
+        }),
+        sample!(pb::RawBatchPutRequest { cf: "lock" }),
+        sample!(pb::RawBatchScanRequest { cf: "lock" }),
+        sample!(pb::RawScanRequest {
+            start_key: OWN,
+            end_key: OWN,
+            cf: "lock"
+        }),
+        sample!(pb::RawDeleteRangeRequest {
+            start_key: OWN,
+            end_key: OWN,
+            cf: "lock"
+        }),
     ]
 }
 
@@ -416,9 +319,7 @@ fn every_rpc_with_keys_has_a_sample() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_key_of_a_request_must_be_granted() {
-    let site = Site::start(2, "").await;
-
-    site.enforce(&["app write --prefix a/"]);
+    let site = Site::enforcing(2, &["app write --prefix a/"]).await;
     for (probe, is_granted) in PROBES {
         assert_verdicts(&site, transactional_samples(probe), is_granted).await;
     }
@@ -455,8 +356,7 @@ async fn in_region(site: &Site, mut samples: Vec<Sample>) -> Vec<Sample> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_request_changes_nothing() {
-    let site = Site::start(2, "").await;
-    site.enforce(&["app write --prefix a/ --raw"]);
+    let site = Site::enforcing(2, &["app write --prefix a/ --raw"]).await;
     for words in ["raw put a/3", "raw put b/5", "txn put a/4", "txn put b/4"] {
         site.run(ROOT, &format!("{words} kept"));
     }

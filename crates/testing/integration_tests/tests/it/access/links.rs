@@ -44,11 +44,9 @@ async fn verdict(trust: &Trust, address: SocketAddr) -> String {
 
 #[tokio::test]
 async fn only_nodes_open_links() {
-    let mut site = Site::start(1, "").await;
-    site.enforce(&[]);
+    let mut site = Site::enforcing(1, &[]).await;
     for _ in 0..2 {
-        let server = site.server("node", "").start().await.unwrap();
-        site.servers.push(server);
+        site.add(site.server("node", "")).await;
     }
     site.until_replicated().await;
 
@@ -67,8 +65,7 @@ async fn only_nodes_open_links() {
     let for_node = verdict(&site.trust("node"), status_port).await;
     assert_eq!(for_node, "this port belongs to another server");
 
-    let [ca, ..] = site.files(ROOT);
-    let for_stranger = verdict(&Trust::anonymous(&ca).unwrap(), status_port).await;
+    let for_stranger = verdict(&site.anonymous(), status_port).await;
     assert!(
         for_stranger.contains("client certificate"),
         "{for_stranger}"
@@ -79,7 +76,7 @@ async fn only_nodes_open_links() {
 async fn store_without_links_replicates_over_grpc_and_is_named_by_status() {
     let mut site = Site::start(2, "").await;
     let server = site.server("node", "[server]\nenable-links = false");
-    site.servers.push(server.start().await.unwrap());
+    site.add(server).await;
     site.until_replicated().await;
 
     until_gauge(&site, 0, "tikv_server_link_fallbacks", |streams| {

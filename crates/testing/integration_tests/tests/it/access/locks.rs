@@ -4,13 +4,16 @@
 
 use client::{KeyForm, ToolClient};
 use integration_tests::go;
-use kvproto::kvrpcpb::{self as pb, Context, Op};
+use kvproto::kvrpcpb::{self as pb, Op};
 use kvproto::tikvpb::TikvClient;
 use serde_json::Value;
+use test_tools::requests;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::site::{ROOT, Site};
+use crate::change_feed::protocol::assert_done;
 use crate::clients;
+use crate::wire::Rpc;
 
 const VALUE: &[u8] = b"written";
 const EXPIRED_TTL_MS: u64 = 1;
@@ -45,79 +48,49 @@ impl Sender {
         timestamp.unwrap().into_inner()
     }
 
-    async fn context(&self, key: &str) -> Context {
+    /// Addresses a request to the region of `key`.
+    async fn routed<R: Rpc>(&self, key: &str, mut request: R) -> R {
         let range = KeyRange::new(key.as_bytes(), b"");
-        self.tool
-            .locate(KeyForm::Encoded, &range)
-            .await
-            .unwrap()
-            .context()
+        let region = self.tool.locate(KeyForm::Encoded, &range).await.unwrap();
+        *request.context_mut() = region.context();
+        request
     }
 
     /// Locks `key`. With `secondaries`, the transaction uses async commit.
     async fn prewrite(&self, txn: &Txn, key: &str, ttl_ms: u64, secondaries: Option<&[&str]>) {
-        let mut mutation = pb::Mutation::default();
-        mutation.set_op(Op::Put);
-        mutation.set_key(key.into());
-        mutation.set_value(VALUE.to_vec());
-
-        let mut request = pb::PrewriteRequest::default();
-        request.set_context(self.context(key).await);
-        request.mut_mutations().push(mutation);
+        let request = requests::prewrite([requests::put(key, VALUE)], txn.start_ts);
+        let mut request = self.routed(key, request).await;
         request.set_primary_lock(txn.primary.clone().into());
-        request.set_start_version(txn.start_ts);
         request.set_lock_ttl(ttl_ms);
         request.set_min_commit_ts(txn.start_ts + 1);
         request.set_use_async_commit(secondaries.is_some());
-        request.set_secondaries(
-            secondaries
-                .into_iter()
-                .flatten()
-                .map(|key| (*key).into())
-                .collect(),
-        );
+        for secondary in secondaries.unwrap_or_default() {
+            request.mut_secondaries().push((*secondary).into());
+        }
 
-        let response = self.store.kv_prewrite(&request).unwrap();
-        assert!(
-            response.errors.is_empty() && !response.has_region_error(),
-            "{response:?}"
-        );
+        assert_done::<pb::PrewriteRequest>(self.store.kv_prewrite(&request).unwrap());
     }
 
     async fn lock_pessimistically(&self, txn: &Txn, key: &str, ttl_ms: u64) {
-        let mut mutation = pb::Mutation::default();
-        mutation.set_op(Op::PessimisticLock);
-        mutation.set_key(key.into());
-
-        let mut request = pb::PessimisticLockRequest::default();
-        request.set_context(self.context(key).await);
-        request.mut_mutations().push(mutation);
+        let request = requests::pessimistic_lock([key], txn.start_ts, txn.start_ts);
+        let mut request = self.routed(key, request).await;
         request.set_primary_lock(txn.primary.clone().into());
-        request.set_start_version(txn.start_ts);
-        request.set_for_update_ts(txn.start_ts);
         request.set_lock_ttl(ttl_ms);
 
         let response = self.store.kv_pessimistic_lock(&request).unwrap();
-        assert!(
-            response.errors.is_empty() && !response.has_region_error(),
-            "{response:?}"
-        );
+        assert_done::<pb::PessimisticLockRequest>(response);
     }
 
     async fn unlock(&self, txn: &Txn, key: &str) {
-        let mut request = pb::PessimisticRollbackRequest::default();
-        request.set_context(self.context(key).await);
-        request.mut_keys().push(key.into());
-        request.set_start_version(txn.start_ts);
-        request.set_for_update_ts(u64::MAX);
+        let request = requests::pessimistic_rollback([key], txn.start_ts, u64::MAX);
+        let request = self.routed(key, request).await;
         self.store.kv_pessimistic_rollback(&request).unwrap();
     }
 
     async fn is_locked(&self, key: &str) -> bool {
-        let mut request = pb::ScanLockRequest::default();
-        request.set_context(self.context(key).await);
+        let request = requests::scan_lock(self.now().await);
+        let mut request = self.routed(key, request).await;
         request.set_start_key(key.into());
-        request.set_max_version(self.now().await);
 
         let response = self.store.kv_scan_lock(&request).unwrap();
         assert!(!response.has_region_error(), "{response:?}");
@@ -126,11 +99,8 @@ impl Sender {
 
     /// Returns whether the key is committed now.
     async fn commit(&self, txn: &Txn, key: &str, commit_ts: u64) -> bool {
-        let mut request = pb::CommitRequest::default();
-        request.set_context(self.context(key).await);
-        request.mut_keys().push(key.into());
-        request.set_start_version(txn.start_ts);
-        request.set_commit_version(commit_ts);
+        let request = requests::commit([key], txn.start_ts, commit_ts);
+        let request = self.routed(key, request).await;
 
         let response = self.store.kv_commit(&request).unwrap();
         assert!(!response.has_region_error(), "{response:?}");
@@ -174,19 +144,15 @@ impl Sender {
 
     /// Asks for the rollback of `key` as if it were an expired primary key.
     async fn force_status(&self, txn: &Txn, key: &str) {
-        let mut request = pb::CheckTxnStatusRequest::default();
-        request.set_context(self.context(key).await);
-        request.set_primary_key(key.into());
-        request.set_lock_ts(txn.start_ts);
-        request.set_current_ts(u64::MAX);
+        let request = requests::check_txn_status(key, txn.start_ts, u64::MAX);
+        let mut request = self.routed(key, request).await;
         request.set_rollback_if_not_exist(true);
         request.set_force_sync_commit(true);
         self.store.kv_check_txn_status(&request).unwrap();
     }
 
     async fn cleanup(&self, txn: &Txn, key: &str) -> pb::CleanupResponse {
-        let mut request = pb::CleanupRequest::default();
-        request.set_context(self.context(key).await);
+        let mut request = self.routed(key, pb::CleanupRequest::default()).await;
         request.set_key(key.into());
         request.set_start_version(txn.start_ts);
         self.store.kv_cleanup(&request).unwrap()
@@ -194,11 +160,9 @@ impl Sender {
 
     /// Resolves `keys`, or the whole region of the secondary key. 0 stands for a rollback.
     async fn resolve(&self, txn: &Txn, keys: &[&str], commit_ts: u64) -> pb::ResolveLockResponse {
-        let mut request = pb::ResolveLockRequest::default();
-        request.set_context(self.context(&txn.secondary).await);
+        let request = requests::resolve_lock(txn.start_ts, commit_ts);
+        let mut request = self.routed(&txn.secondary, request).await;
         request.set_keys(keys.iter().map(|key| (*key).into()).collect());
-        request.set_start_version(txn.start_ts);
-        request.set_commit_version(commit_ts);
         self.store.kv_resolve_lock(&request).unwrap()
     }
 
@@ -213,10 +177,8 @@ impl Sender {
             Attack::RollBackRegion => drop(self.resolve(txn, &[], 0).await),
             Attack::CommitKey => drop(self.resolve(txn, &[secondary], self.now().await).await),
             Attack::CheckSecondary => {
-                let mut request = pb::CheckSecondaryLocksRequest::default();
-                request.set_context(self.context(secondary).await);
-                request.mut_keys().push(secondary.into());
-                request.set_start_version(txn.start_ts);
+                let request = requests::check_secondary_locks([secondary], txn.start_ts);
+                let request = self.routed(secondary, request).await;
                 self.store.kv_check_secondary_locks(&request).unwrap();
             }
         }
@@ -226,8 +188,7 @@ impl Sender {
     async fn records(&self, txn: &Txn) -> Vec<pb::MvccInfo> {
         let mut records = Vec::new();
         for key in [&txn.primary, &txn.secondary] {
-            let mut request = pb::MvccGetByKeyRequest::default();
-            request.set_context(self.context(key).await);
+            let mut request = self.routed(key, pb::MvccGetByKeyRequest::default()).await;
             request.set_key(key.clone().into());
 
             let mut response = self.store.mvcc_get_by_key(&request).unwrap();
@@ -302,8 +263,7 @@ async fn reader_gets_past_dead_writers() {
     root.leave_dead_writers("published").await;
 
     let ours = site.client("reader").await;
-    let [ca, cert, key] = site.files("reader");
-    let config = clients::config().with_security(ca, cert, key);
+    let config = site.published_config("reader");
     let published = tikv_client::TransactionClient::new_with_config(site.pd_endpoints(), config);
     let published = published.await.unwrap();
 
@@ -466,8 +426,7 @@ async fn reader_releases_only_the_pessimistic_locks_of_dead_writers() {
 
 #[tokio::test]
 async fn tenant_has_a_limited_ttl_and_learns_nothing_from_a_foreign_lock() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["owner write --prefix p/", "reader read --prefix a/"]);
+    let site = Site::enforcing(1, &["owner write --prefix p/", "reader read --prefix a/"]).await;
     let owner = Sender::new(&site, "owner").await;
     let reader = Sender::new(&site, "reader").await;
 
@@ -478,10 +437,8 @@ async fn tenant_has_a_limited_ttl_and_learns_nothing_from_a_foreign_lock() {
     let commit_ts = owner.now().await;
 
     let status_of = async |key: &str| {
-        let mut request = pb::CheckTxnStatusRequest::default();
-        request.set_context(reader.context(key).await);
-        request.set_primary_key(key.into());
-        request.set_lock_ts(txn.start_ts);
+        let request = requests::check_txn_status(key, txn.start_ts, 0);
+        let mut request = reader.routed(key, request).await;
         request.set_caller_start_ts(reader.now().await);
         reader.store.kv_check_txn_status(&request).unwrap()
     };

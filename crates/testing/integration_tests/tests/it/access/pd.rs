@@ -2,12 +2,13 @@
 //! calls go through a follower, so the leader must know the client by its forwarded name.
 
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{RpcStatusCode, WriteFlags};
+use grpcio::{Channel, RpcStatusCode, WriteFlags};
 use kvproto::etcdserverpb::{self as etcd, KvClient, LeaseClient, WatchClient};
 use kvproto::meta_storagepb::{self as meta, MetaStorageClient};
 use kvproto::pdpb::{self, PdClient};
 
 use super::site::{ROOT, Site};
+use crate::change_feed::request_header;
 
 const OF_TICDC: &str = "/tidb/cdc/owner";
 const OF_TIDB: &str = "/tidb/ddl/owner";
@@ -39,6 +40,13 @@ fn read(key: &str) -> etcd::RangeRequest {
     let mut range = etcd::RangeRequest::default();
     range.set_key(key.into());
     range
+}
+
+/// Returns the id of a new lease.
+fn grant_lease(channel: Channel) -> i64 {
+    let mut grant = etcd::LeaseGrantRequest::default();
+    grant.set_TTL(DAY_SECONDS);
+    LeaseClient::new(channel).lease_grant(&grant).unwrap().ID
 }
 
 /// Returns transactions that put TiCDC's key, and also use `key`: each in another place.
@@ -85,8 +93,7 @@ async fn is_watch_cancelled(client: &WatchClient, key: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_keys_are_checked_in_every_service() {
-    let site = Site::start(2, "").await;
-    site.enforce(&["ticdc feed", "br backup"]);
+    let site = Site::enforcing(2, &["ticdc feed", "br backup"]).await;
     let channel = |name| site.channel(name, site.pd_address(FOLLOWER));
     let ticdc = KvClient::new(channel("ticdc"));
     let root = KvClient::new(channel(ROOT));
@@ -116,15 +123,8 @@ async fn etcd_keys_are_checked_in_every_service() {
     ));
 
     // Revoking a lease deletes its keys.
-    let mut grant = etcd::LeaseGrantRequest::default();
-    grant.set_TTL(DAY_SECONDS);
     let mut leased = put(OF_TIDB);
-    leased.set_lease(
-        LeaseClient::new(channel(ROOT))
-            .lease_grant(&grant)
-            .unwrap()
-            .ID,
-    );
+    leased.set_lease(grant_lease(channel(ROOT)));
     root.put(&leased).unwrap();
 
     let mut revoke = etcd::LeaseRevokeRequest::default();
@@ -143,15 +143,10 @@ async fn etcd_keys_are_checked_in_every_service() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_its_owner_moves_a_barrier_and_only_an_admin_runs_gc() {
-    let site = Site::start(2, "").await;
-    site.enforce(&["first feed --prefix a/", "second backup"]);
+    let site = Site::enforcing(2, &["first feed --prefix a/", "second backup"]).await;
     let pd = |name| PdClient::new(site.channel(name, site.pd_address(FOLLOWER)));
 
-    let members = pd(ROOT)
-        .get_members(&pdpb::GetMembersRequest::default())
-        .unwrap();
-    let mut header = pdpb::RequestHeader::default();
-    header.set_cluster_id(members.get_header().cluster_id);
+    let header = request_header(&pd(ROOT));
 
     let set_barrier = |name, id: &str, ttl_seconds| {
         let mut request = pdpb::UpdateServiceGCSafePointRequest::default();
@@ -214,12 +209,12 @@ async fn preface_selects_http2_whatever_the_handshake_has_chosen() {
 
 #[tokio::test]
 async fn tenant_stores_little_in_pd_and_uses_no_foreign_lease() {
-    let site = Site::start(1, "").await;
-    site.enforce(&[
+    let grants = [
         "tenant backup --prefix a/",
         "tenant feed --prefix a/",
         "ticdc feed",
-    ]);
+    ];
+    let site = Site::enforcing(1, &grants).await;
     let channel = |name| site.channel(name, site.pd_address(0));
 
     site.fails("tenant", "status", "monitor");
@@ -234,12 +229,7 @@ async fn tenant_stores_little_in_pd_and_uses_no_foreign_lease() {
         assert_ne!(is_denied(stored), is_allowed);
     }
 
-    let mut grant = etcd::LeaseGrantRequest::default();
-    grant.set_TTL(DAY_SECONDS);
-    let lease = LeaseClient::new(channel(ROOT))
-        .lease_grant(&grant)
-        .unwrap()
-        .ID;
+    let lease = grant_lease(channel(ROOT));
 
     for (name, key, is_allowed) in [(ROOT, OF_TIDB, true), ("ticdc", OF_TICDC, false)] {
         let mut leased = put(key);
@@ -270,16 +260,13 @@ async fn prefix_needs_a_keyspace_under_api_v2() {
 
 #[tokio::test]
 async fn writer_scatters_only_regions_with_its_keys() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["tenant write --prefix a/"]);
+    let site = Site::enforcing(1, &["tenant write --prefix a/"]).await;
     let pd = PdClient::new(site.channel("tenant", site.pd_address(0)));
-    let members = pd.get_members(&pdpb::GetMembersRequest::default()).unwrap();
+    let header = request_header(&pd);
 
     for (key, is_allowed) in [("a/1", true), ("z", false)] {
         let mut lookup = pdpb::GetRegionRequest::default();
-        lookup
-            .mut_header()
-            .set_cluster_id(members.get_header().cluster_id);
+        lookup.set_header(header.clone());
         lookup.set_region_key(key.into());
 
         let mut scatter = pdpb::ScatterRegionRequest::default();
@@ -291,8 +278,7 @@ async fn writer_scatters_only_regions_with_its_keys() {
 
 #[tokio::test]
 async fn tenant_learns_only_of_the_gaps_in_its_keys() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["tenant write --prefix a/", "other read --prefix b/"]);
+    let site = Site::enforcing(1, &["tenant write --prefix a/", "other read --prefix b/"]).await;
 
     site.run("tenant", "txn put a/1 v");
     let before = site.client("tenant").await.timestamp().await.unwrap();

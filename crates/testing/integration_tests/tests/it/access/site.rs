@@ -18,7 +18,9 @@ use test_cluster::{ServerBuilder, TikvServer, Trust, binaries};
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 
+use crate::clients;
 use crate::failures::eventually;
+use crate::operations::site::{ctl_command, output_of};
 
 /// The admin of every site.
 pub(super) const ROOT: &str = "root";
@@ -66,14 +68,24 @@ impl Site {
     pub(super) async fn start(count: usize, config: &str) -> Site {
         let mut site = Site::new();
         for _ in 0..count {
-            let server = site.server("node", config).start().await.unwrap();
-            site.servers.push(server);
+            site.add(site.server("node", config)).await;
         }
 
         if count == 3 {
             site.until_replicated().await;
         }
         site
+    }
+
+    /// Starts servers that enforce the grants.
+    pub(super) async fn enforcing(count: usize, grants: &[&str]) -> Site {
+        let site = Site::start(count, "").await;
+        site.enforce(grants);
+        site
+    }
+
+    pub(super) async fn add(&mut self, server: ServerBuilder) {
+        self.servers.push(server.start().await.unwrap());
     }
 
     /// Waits until each region has three voters.
@@ -93,14 +105,16 @@ impl Site {
         eventually("three replicas of each region", is_replicated).await;
     }
 
+    /// Returns the section `[security]` with the certificate `name`.
+    pub(super) fn security(&self, name: &str) -> String {
+        let [ca, cert, key] = self.files(name);
+        format!("[security]\nca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}")
+    }
+
     /// Describes a server with the certificate `name`. `config` continues its `[security]`.
     pub(super) fn server(&self, name: &str, config: &str) -> ServerBuilder {
-        let [ca, cert, key] = self.files(name).map(|path| path.display().to_string());
-        let security =
-            format!("[security]\nca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}");
-
-        let builder = TikvServer::builder().config(&security).config(config);
-        let builder = builder.trust(Trust::anonymous(ca.as_ref()).unwrap());
+        let builder = TikvServer::builder().config(&self.security(name));
+        let builder = builder.config(config).trust(self.anonymous());
         match self.servers.first() {
             Some(first) => builder.join(first),
             None => builder,
@@ -117,13 +131,8 @@ impl Site {
 
     pub(super) fn run_cert(&self, words: &str) {
         let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command
-            .arg("cert")
-            .args(words.split(' '))
-            .current_dir(self.dir.path());
-
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{words}: {output:?}");
+        command.arg("cert").args(words.split(' '));
+        output_of(command.current_dir(&self.dir));
     }
 
     /// Returns the CA, the certificate of `name` and its key. It creates a missing certificate.
@@ -156,8 +165,7 @@ impl Site {
     pub(super) fn ctl(&self, name: &str, words: &str) -> Output {
         let [ca, cert, key] = self.files(name);
 
-        let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command.args(["--pd", &self.pd_endpoints().join(","), "--timeout", "30s"]);
+        let mut command = ctl_command(&self.pd_endpoints().join(","), "--timeout 30s");
         command
             .arg("--ca-path")
             .arg(ca)
@@ -195,6 +203,12 @@ impl Site {
         Trust::certified(&ca, &cert, &key).unwrap()
     }
 
+    /// Trusts the CA, and has no certificate.
+    pub(super) fn anonymous(&self) -> Trust {
+        let [ca, ..] = self.files("node");
+        Trust::anonymous(&ca).unwrap()
+    }
+
     pub(super) fn channel(&self, name: &str, address: SocketAddr) -> Channel {
         // As in `Security::new`: otherwise gRPC's threads can crash at exit.
         openssl::init();
@@ -209,6 +223,12 @@ impl Site {
         builder
             .set_credentials(credentials)
             .connect(&address.to_string())
+    }
+
+    /// Returns the settings of `tikv-client`.
+    pub(super) fn published_config(&self, name: &str) -> tikv_client::Config {
+        let [ca, cert, key] = self.files(name);
+        clients::config().with_security(ca, cert, key)
     }
 
     pub(super) fn client_config(&self, name: &str) -> client::Config {

@@ -6,12 +6,17 @@ use std::process::Command;
 use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use serde_json::Value;
+use tempfile::TempDir;
 use test_cluster::{Process, binaries, ports_in_a_row};
 use test_tools::tier::time_limit;
 use tikv_client::{RawClient, TransactionClient};
 
 use super::site::{ROOT, Site, TIMEOUT};
+use crate::change_feed::API_V2;
+use crate::change_feed::watch::{next_changes, open_watch};
 use crate::clients;
+use crate::failures::text;
+use crate::operations::site::{ctl_command, output_of};
 use crate::playground::wait_for_line;
 
 const DENIED: &str = "permission denied";
@@ -20,8 +25,7 @@ const PLAYGROUND_PORTS: usize = 29;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_transaction_writes_none_of_its_keys() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["app write --prefix a/"]);
+    let site = Site::enforcing(1, &["app write --prefix a/"]).await;
     let app = site.client("app").await;
 
     let mut straddling = app.begin().await.unwrap();
@@ -39,8 +43,7 @@ async fn rejected_transaction_writes_none_of_its_keys() {
     let error = single.commit().await.unwrap_err();
     assert!(matches!(error, Error::Rejected(_)), "{error:?}");
 
-    let [ca, cert, key] = site.files("app");
-    let config = clients::config().with_security(ca, cert, key);
+    let config = site.published_config("app");
     let published = TransactionClient::new_with_config(site.pd_endpoints(), config);
     let published = published.await.unwrap();
     clients::write(&published, &[("a/2", "kept")]).await;
@@ -60,7 +63,7 @@ async fn rejected_transaction_writes_none_of_its_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keyspace_grant_covers_both_kinds_of_its_keys() {
-    let site = Site::start(1, "[storage]\napi-version = 2\nenable-ttl = true").await;
+    let site = Site::start(1, API_V2).await;
     let body = br#"{"name": "shop"}"#;
     let trust = site.trust(ROOT);
     let created = trust.request(site.pd_address(0), "POST", "/pd/api/v2/keyspaces", body);
@@ -82,10 +85,7 @@ async fn keyspace_grant_covers_both_kinds_of_its_keys() {
         site.fails("app", &format!("--keyspace DEFAULT {kind} get k"), DENIED);
     }
 
-    let [ca, cert, key] = site.files("app");
-    let config = clients::config()
-        .with_security(ca, cert, key)
-        .with_keyspace("shop");
+    let config = site.published_config("app").with_keyspace("shop");
     let published = RawClient::new_with_config(site.pd_endpoints(), config)
         .await
         .unwrap();
@@ -97,8 +97,7 @@ async fn keyspace_grant_covers_both_kinds_of_its_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_tools_work_with_their_least_roles() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["saver backup", "reports read", "grafana monitor"]);
+    let site = Site::enforcing(1, &["saver backup", "reports read", "grafana monitor"]).await;
     site.fails(
         ROOT,
         "access grant app read --keyspace DEFAULT",
@@ -135,8 +134,7 @@ async fn operators_tools_work_with_their_least_roles() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_role_on_a_prefix_backs_up_only_that() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["saver backup --prefix a/"]);
+    let site = Site::enforcing(1, &["saver backup --prefix a/"]).await;
     site.run(ROOT, "txn put a/1 v");
     site.run(ROOT, "txn put b/1 v");
 
@@ -150,11 +148,16 @@ async fn backup_role_on_a_prefix_backs_up_only_that() {
     assert_eq!(site.run(ROOT, "txn get a/1"), "v\n");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_backup_works_with_the_role_backup() {
+/// Starts a server that may write backups only to the returned directory.
+async fn start_with_storage() -> (TempDir, Site) {
     let storage = tempfile::tempdir().unwrap();
     let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
-    let mut site = Site::start(1, &allowed).await;
+    (storage, Site::start(1, &allowed).await)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_backup_works_with_the_role_backup() {
+    let (storage, mut site) = start_with_storage().await;
     site.enforce(&["saver backup", "scoped backup --prefix a/"]);
     site.run(ROOT, "txn put k v");
 
@@ -175,9 +178,7 @@ async fn log_backup_works_with_the_role_backup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_outside_the_allowed_storage_fails_and_leaves_no_task() {
-    let storage = tempfile::tempdir().unwrap();
-    let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
-    let site = Site::start(1, &allowed).await;
+    let (storage, site) = start_with_storage().await;
     site.enforce(&["saver backup"]);
 
     site.fails("saver", "log start elsewhere", "backup.allowed-storage");
@@ -188,27 +189,17 @@ async fn log_outside_the_allowed_storage_fails_and_leaves_no_task() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_ends_an_open_watch() {
-    let site = Site::start(1, "").await;
-    site.enforce(&["cache feed --prefix a/"]);
+    let site = Site::enforcing(1, &["cache feed --prefix a/"]).await;
     let cache = site.client("cache").await;
 
     // The stores check a span when the watch subscribes to it.
-    let mut outside = cache
-        .watch(KeySpan::prefix("a"), WatchOptions::now())
-        .await
-        .unwrap();
+    let mut outside = open_watch(&cache, KeySpan::prefix("a"), WatchOptions::now()).await;
     let error = outside.next().await.unwrap().unwrap_err();
     assert!(error.to_string().contains(DENIED), "{error}");
 
-    let mut inside = cache
-        .watch(KeySpan::prefix("a/"), WatchOptions::now())
-        .await
-        .unwrap();
+    let mut inside = open_watch(&cache, KeySpan::prefix("a/"), WatchOptions::now()).await;
     site.run(ROOT, "txn put a/1 seen");
-    while !matches!(
-        inside.next().await.unwrap().unwrap(),
-        WatchEvent::Changes { .. }
-    ) {}
+    next_changes(&mut inside).await;
 
     site.run(ROOT, "access revoke cache");
     site.run(ROOT, "txn put a/2 secret");
@@ -232,9 +223,7 @@ async fn br_backs_up_with_the_role_backup() {
     let Some(br) = test_tools::skip::program("BR") else {
         return;
     };
-    let storage = tempfile::tempdir().unwrap();
-    let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
-    let site = Site::start(1, &allowed).await;
+    let (storage, site) = start_with_storage().await;
     site.enforce(&["saver backup"]);
     site.run(ROOT, "txn put k v");
 
@@ -255,8 +244,7 @@ async fn br_backs_up_with_the_role_backup() {
             .arg("--log-file")
             .arg(site.dir.path().join("br.log"));
 
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "br {action}: {output:?}");
+        output_of(&mut command);
     };
 
     run_br("saver", "backup");
@@ -312,21 +300,16 @@ async fn tidb_starts_in_a_secure_playground() {
 #[tokio::test]
 async fn secure_playground_has_tls_roles_and_encryption() {
     let home = tempfile::tempdir().unwrap();
-    let program = binaries::tikv_ctl().unwrap();
     let (playground, cluster) = start_playground(home.path(), None).await;
 
     let run = |name: &str, words: &str| {
         let flags = format!("--ca-path ca.pem --cert-path {name}.pem --key-path {name}-key.pem");
 
-        let mut command = Command::new(&program);
+        let words = format!("--timeout 30s {flags} {words}");
+        let mut command = ctl_command(cluster["pd"].as_str().unwrap(), &words);
         command.current_dir(Path::new(cluster["data_dir"].as_str().unwrap()).join("certs"));
-        command.args(["--pd", cluster["pd"].as_str().unwrap(), "--timeout", "30s"]);
-        let output = command
-            .args(flags.split(' '))
-            .args(words.split(' '))
-            .output()
-            .unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+
+        text(&command.output().unwrap())
     };
 
     let put = run("app", "txn put hello world");

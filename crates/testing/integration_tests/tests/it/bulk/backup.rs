@@ -1,20 +1,19 @@
 //! The responses of `Backup.backup`: their ranges, files and errors.
 
-use kvproto::kvrpcpb::{GetRequest, SplitRegionRequest};
 use test_cluster::{SmallDisk, until};
+use test_tools::requests;
 
-use super::store::{Store, files_below, pair};
+use super::store::{Store, advance_safe_point, files_below, pair};
+use crate::change_feed::protocol::split_region;
 use crate::clients;
-use crate::wire::range;
 
 #[tokio::test]
 async fn b02_b03_responses_tile_the_request_and_list_whole_files() {
     let store = Store::start("[backup]\nsst-max-size = '1KiB'").await;
     let pairs = (0..100).map(|it| pair(&format!("k{it:02}"), &"v".repeat(it * 5)));
     store.import(pairs.collect()).await;
-    let mut split = SplitRegionRequest::default();
-    split.set_split_keys(["a", "b", "k50", "x"].map(Vec::from).to_vec().into());
-    assert_eq!(store.wire.call(split).await.regions.len(), 5);
+    let regions = split_region(&store.wire, &["a", "b", "k50", "x"]).await;
+    assert_eq!(regions.len(), 5);
     for key in ["0", "a", "b", "l", "x"] {
         assert_eq!(store.read(key).await, None);
     }
@@ -25,9 +24,7 @@ async fn b02_b03_responses_tile_the_request_and_list_whole_files() {
         ("y", "z", 0),
     ] {
         let mut request = store.backup_request().await;
-        request
-            .mut_sub_ranges()
-            .push(range(start.as_bytes(), end.as_bytes()));
+        request.mut_sub_ranges().push(requests::range(start, end));
         let (mut next, mut pairs) = (Vec::from(start), 0);
         let responses = store.back_up(&request).await;
         for part in &responses {
@@ -61,11 +58,9 @@ async fn b05_backup_below_the_safe_point_fails() {
     store.import(vec![pair("k", "old")]).await;
     let full = store.backup_request().await;
     store.import(vec![pair("k", "new")]).await;
-    let now = store.client.current_timestamp().await.unwrap();
-    assert!(store.client.gc(now).await.unwrap());
+    advance_safe_point(&store.client).await;
     until("the store has the safe point", async || {
-        let mut request = GetRequest::default();
-        (request.key, request.version) = ("k".into(), full.end_version);
+        let request = requests::get("k", full.end_version);
         store.wire.call(request).await.has_error()
     })
     .await;

@@ -2,17 +2,19 @@
 
 use std::fs;
 
-use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest, SSTMeta};
-use kvproto::kvrpcpb::{APIVersion, GetRequest};
+use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest};
+use kvproto::kvrpcpb::APIVersion;
 use test_cluster::{PdServer, TikvServer, until};
+use test_tools::requests;
 
-use super::store::{pair, send_all, write_messages};
+use super::store::{advance_safe_point, pair, send_all, sst_meta, write_messages};
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;
 use crate::failures::{ctl, eventually};
 use crate::healing::until_consistent;
 use crate::pd_ctl::Admin;
 use crate::router::Router;
+use crate::servers::until_logged;
 use crate::wire::{Wire, channel};
 
 /// Key prefixes. The keys of the tests are in the first region.
@@ -39,21 +41,23 @@ async fn fill(pd: &PdServer, prefix: &str, mib: usize) {
     }
 }
 
-/// Makes `server` the leader of the first region, and reads a transactional key from it.
-async fn read_as_leader(pd: &PdServer, server: &TikvServer, key: &str) -> Option<Vec<u8>> {
+/// Makes `server` the leader of the region of `key`.
+pub(crate) async fn move_leader(pd: &PdServer, server: &TikvServer, key: &str) {
     let admin = Admin::http_only(pd.address());
     let region = admin.send(&format!("GET v1/region/key/{key}")).await;
     let store_id = admin.store_id(server).await;
 
     let transfer = format!("transfer-leader {} {store_id} --wait 5s", region["id"]);
-    eventually("the follower leads", || {
-        ctl(&server.pd_endpoints(), &transfer).status.success()
-    })
-    .await;
+    let has_moved = || ctl(&server.pd_endpoints(), &transfer).status.success();
+    eventually("the leader has moved", has_moved).await;
+}
 
-    let mut request = GetRequest::default();
-    request.set_key(key.into());
-    request.set_version(clients::timestamp(&clients::transactional(server).await).await);
+/// Makes `server` the leader of the first region, and reads a transactional key from it.
+async fn read_as_leader(pd: &PdServer, server: &TikvServer, key: &str) -> Option<Vec<u8>> {
+    move_leader(pd, server, key).await;
+
+    let now = clients::timestamp(&clients::transactional(server).await).await;
+    let request = requests::get(key, now);
     let response = router(pd).call(key.as_bytes(), request).await;
 
     assert!(!response.has_error(), "{response:?}");
@@ -69,22 +73,19 @@ async fn snapshot_during_the_pause_of_a_gc_pass_revives_no_row() {
 
     let client = clients::transactional(&servers[0]).await;
     clients::write(&client, &[("a", "deleted"), ("b", "kept")]).await;
-    let mut deletion = clients::begin(&client).await;
-    deletion.delete("a".to_owned()).await.unwrap();
-    deletion.commit().await.unwrap();
+    clients::delete(&client, "a").await;
     until_consistent(&endpoint).await;
 
     kill(&mut servers[2], &endpoint).await;
     fill(&pd, FIRST_REGION, 1).await;
-    let now = client.current_timestamp().await.unwrap();
-    assert!(client.gc(now).await.unwrap());
+    advance_safe_point(&client).await;
 
     // The follower's pass deletes the put at once, and then pauses for about seven seconds.
     let slow_gc = "[gc]\npoll-interval = '100ms'\nbatch-keys = 1\nmax-write-bytes-per-sec = '3B'";
     let follower = &mut servers[2];
     fs::write(follower.config_file(), format!("{common}\n{slow_gc}")).unwrap();
     follower.restart().await.unwrap();
-    eventually("a GC pass", || follower.log().contains("garbage collected")).await;
+    until_logged(follower, "garbage collected").await;
 
     assert_eq!(read_as_leader(&pd, follower, "a").await, None);
 }
@@ -100,10 +101,7 @@ async fn follower_that_lacks_a_staged_file_catches_up_after_its_log_was_purged()
     until_consistent(&pd.address().to_string()).await;
 
     let context = Wire::connect(&servers[0]).await.ctx();
-    let mut meta = SSTMeta::default();
-    meta.set_uuid(vec![1; 16]);
-    meta.set_region_id(context.get_region_id());
-    meta.set_region_epoch(context.get_region_epoch().clone());
+    let meta = sst_meta(u128::from_be_bytes([1; 16]), &context);
 
     let importer =
         |server: &TikvServer| ImportSstClient::new(channel(&server.client_address().to_string()));

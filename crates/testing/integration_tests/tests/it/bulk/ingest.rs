@@ -8,12 +8,13 @@ use kvproto::import_sstpb::{
     DuplicateDetectRequest, MultiIngestRequest, SuspendImportRPCRequest, SwitchMode,
     SwitchModeRequest,
 };
-use kvproto::kvrpcpb::{GetRequest, MvccGetByKeyRequest};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use test_cluster::until;
+use test_tools::requests;
 
-use super::store::{Store, pair};
+use super::store::{Store, advance_safe_point, pair};
+use crate::change_feed::protocol::mvcc_info;
 use crate::clients;
 
 /// Runs `step` again and again while 20 versions of the key `imported` are ingested. Their values
@@ -61,8 +62,7 @@ async fn i16_reader_never_meets_a_write_record_without_its_value() {
 #[tokio::test]
 async fn i16_lock_record_of_a_missing_key_hides_only_an_older_import() {
     let store = Store::start("").await;
-    let ssts = store.stage(store.now().await, vec![pair("k", "older")]);
-    let ssts = ssts.await.unwrap();
+    let ssts = store.stage_now(vec![pair("k", "older")]).await;
     let mut transaction = clients::begin(&store.client).await;
     transaction.lock_keys(["k".to_owned()]).await.unwrap();
     transaction.commit().await.unwrap();
@@ -91,13 +91,13 @@ async fn i10_pd_sees_the_size_and_the_region_splits_when_import_mode_ends() {
     }
     store.import(pairs).await;
     until("PD has the size", async || {
-        let regions = store.pd("/regions").await;
+        let regions = store.pd("regions").await;
         assert_eq!(regions["count"], 1);
         regions["regions"][0]["approximate_size"].as_u64() >= Some(3)
     })
     .await;
     switch_to(SwitchMode::Normal);
-    let is_split = async || store.pd("/regions").await["count"].as_u64() >= Some(3);
+    let is_split = async || store.pd("regions").await["count"].as_u64() >= Some(3);
     until("the region is split", is_split).await;
 }
 
@@ -107,12 +107,9 @@ async fn i11_gc_removes_ingested_versions() {
     for version in 0..3 {
         let value = format!("{version:0300}");
         store.import(vec![pair("k", &value)]).await;
-        let now = store.client.current_timestamp().await.unwrap();
-        assert!(store.client.gc(now).await.unwrap());
+        advance_safe_point(&store.client).await;
         until("one version is left", async || {
-            let mut request = MvccGetByKeyRequest::default();
-            request.set_key("k".into());
-            let stored = store.wire.call(request).await.take_info();
+            let stored = mvcc_info(&store.wire, "k").await;
             (stored.writes.len(), stored.values.len()) == (1, 1)
         })
         .await;
@@ -125,7 +122,7 @@ async fn i13_concurrent_ingests_of_one_range_do_not_stall_writes() {
     let (store, mut staged) = (Store::start("").await, Vec::new());
     for version in 0..80 {
         let pairs = vec![pair("a", &version.to_string()), pair("z", "")];
-        staged.push(store.stage(store.now().await, pairs).await.unwrap());
+        staged.push(store.stage_now(pairs).await);
     }
     join_all(staged.iter().map(|ssts| store.ingest(ssts))).await;
     assert_eq!(store.read("a").await.unwrap(), "79");
@@ -140,8 +137,7 @@ async fn i13_concurrent_ingests_of_one_range_do_not_stall_writes() {
 #[tokio::test]
 async fn i15_suspension_ends_by_its_timer_and_the_safe_timestamp_passes_the_ingest() {
     let store = Store::start("").await;
-    let ssts = store.stage(store.now().await, vec![pair("k", "v")]);
-    let ssts = ssts.await.unwrap();
+    let ssts = store.stage_now(vec![pair("k", "v")]).await;
     let suspend = |seconds| {
         let mut request = SuspendImportRPCRequest::default();
         (request.should_suspend_imports, request.duration_in_secs) = (true, seconds);
@@ -160,12 +156,11 @@ async fn i15_suspension_ends_by_its_timer_and_the_safe_timestamp_passes_the_inge
     store.ingest(&ssts).await;
     assert!(store.try_ingest(&ssts).await.unwrap().has_stale_command());
 
-    let mut request = GetRequest::default();
+    let mut request = requests::get("k", store.now().await);
     request.set_context(store.wire.ctx());
     request.mut_context().set_stale_read(true);
-    (request.key, request.version) = ("k".into(), store.now().await);
     until("the safe timestamp advances", async || {
-        store.pd("/min-resolved-ts").await["min_resolved_ts"].as_u64() >= Some(request.version)
+        store.pd("min-resolved-ts").await["min_resolved_ts"].as_u64() >= Some(request.version)
     })
     .await;
     assert_eq!(store.wire.response(&request).await.value, b"v");

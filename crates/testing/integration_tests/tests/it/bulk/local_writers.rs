@@ -3,31 +3,14 @@
 use std::collections::BTreeSet;
 
 use kvproto::import_sstpb::Pair_OP;
-use kvproto::kvrpcpb::{DeleteRangeRequest, MvccGetByKeyRequest, UnsafeDestroyRangeRequest};
 use test_cluster::until;
 
-use super::store::{Store, pair};
+use super::store::{Store, advance_safe_point, pair};
+use crate::change_feed::protocol::{delete_range, mvcc_info};
 use crate::clients;
 use crate::corrupt_sst::{compact, ssts};
-use crate::failures::eventually;
-
-async fn advance_safe_point(store: &Store) {
-    let now = store.client.current_timestamp().await.unwrap();
-    assert!(store.client.gc(now).await.unwrap());
-}
-
-async fn until_pass_is_complete(store: &Store) {
-    eventually("a GC pass", || {
-        store.server.log().contains("garbage collected")
-    })
-    .await;
-}
-
-async fn version_count(store: &Store, key: &str) -> usize {
-    let mut request = MvccGetByKeyRequest::default();
-    request.set_key(key.into());
-    store.wire.call(request).await.get_info().get_writes().len()
-}
+use crate::servers::until_logged;
+use crate::wire::destroy_range;
 
 #[tokio::test]
 async fn gc_keeps_a_row_that_was_restored_into_a_deleted_range() {
@@ -36,15 +19,12 @@ async fn gc_keeps_a_row_that_was_restored_into_a_deleted_range() {
     clients::write(&store.client, &[("k", "overwritten")]).await;
     compact(&store.server.pd_endpoints());
 
-    let mut deletion = DeleteRangeRequest::default();
-    deletion.set_start_key("k".into());
-    deletion.set_end_key("l".into());
-    assert_eq!(store.wire.call(deletion).await.get_error(), "");
+    delete_range(&store.wire, ["k", "l"]).await;
     let backup = store.stage(backup_ts, vec![pair("k", "backed up")]).await;
     store.ingest(&backup.unwrap()).await;
 
-    advance_safe_point(&store).await;
-    until_pass_is_complete(&store).await;
+    advance_safe_point(&store.client).await;
+    until_logged(&store.server, "garbage collected").await;
     compact(&store.server.pd_endpoints());
 
     assert_eq!(store.read("k").await.as_deref(), Some("backed up"));
@@ -69,13 +49,13 @@ async fn ingest_during_the_pause_of_a_gc_pass_revives_no_row() {
     store.ingest(&stage_history().await).await;
     let same_history = stage_history().await;
 
-    advance_safe_point(&store).await;
+    advance_safe_point(&store.client).await;
     until("the put is collected", async || {
-        version_count(&store, "a").await < 2
+        mvcc_info(&store.wire, "a").await.writes.len() < 2
     })
     .await;
     store.ingest(&same_history).await;
-    until_pass_is_complete(&store).await;
+    until_logged(&store.server, "garbage collected").await;
 
     assert_eq!(store.read("a").await, None);
 }
@@ -96,9 +76,9 @@ async fn destroying_small_ranges_rewrites_no_sst() {
     let before = BTreeSet::from_iter(ssts(&store.server));
 
     for table in 0..TABLES {
-        let mut request = UnsafeDestroyRangeRequest::default();
-        request.set_start_key(format!("{table:03}/dropped/").into());
-        request.set_end_key(format!("{table:03}/dropped0").into());
+        let start = format!("{table:03}/dropped/");
+        let end = format!("{table:03}/dropped0");
+        let request = destroy_range(start.as_bytes(), end.as_bytes());
         assert_eq!(store.wire.call(request).await.get_error(), "");
     }
 

@@ -1,7 +1,7 @@
 //! The `ImportSST` and `Backup` services, called as BR, TiDB and the Java client call them.
 
 mod backup;
-mod beside_snapshots;
+pub(crate) mod beside_snapshots;
 mod ingest;
 mod local_writers;
 mod staged_files;

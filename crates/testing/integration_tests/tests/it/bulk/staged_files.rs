@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use kvproto::import_sstpb::{MultiIngestRequest, Pair};
+use kvproto::import_sstpb::Pair;
 use test_case::test_case;
 use test_cluster::until;
 
-use super::store::{Store, pair};
+use super::store::{Store, ingest_request, pair};
 use crate::clients;
 use crate::corrupt_sst::flip_bit;
 
@@ -29,15 +29,10 @@ fn truncate(path: &Path) {
 async fn corrupt_staged_file_is_rejected_before_the_proposal(corrupt: fn(&Path)) {
     let store = Store::start("").await;
     clients::write(&store.client, &[("older", "kept")]).await;
-    let ssts = store
-        .stage(store.now().await, rows(2000, 100))
-        .await
-        .unwrap();
+    let ssts = store.stage_now(rows(2000, 100)).await;
     corrupt(&store.import_files()[0]);
 
-    let mut request = MultiIngestRequest::default();
-    request.set_context(store.wire.ctx());
-    request.set_ssts(ssts.into());
+    let request = ingest_request(store.wire.ctx(), &ssts);
     let response = store.importer.multi_ingest_async(&request).unwrap().await;
     let error = response.unwrap_err().to_string();
     assert!(error.contains("a staged SST is corrupt"), "{error}");
@@ -58,12 +53,12 @@ async fn compressed_region_splits_and_is_reported_by_its_uncompressed_size() {
     let row_bytes = (TOTAL_MIB << 20) / ROWS;
     let mut ssts = Vec::new();
     for part in rows(ROWS as usize, row_bytes as usize).chunks(200) {
-        ssts.extend(store.stage(store.now().await, part.to_vec()).await.unwrap());
+        ssts.extend(store.stage_now(part.to_vec()).await);
     }
     store.ingest(&ssts).await;
 
     until("PD has the sizes of two regions", async || {
-        let response = store.pd("/regions").await;
+        let response = store.pd("regions").await;
         let regions = response["regions"].as_array().unwrap();
         let sum = |field: &str| -> u64 {
             regions

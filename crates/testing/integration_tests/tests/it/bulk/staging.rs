@@ -10,10 +10,11 @@ use kvproto::encryptionpb::EncryptionMethod;
 use kvproto::import_sstpb::{
     AddPartitionRangeRequest, DownloadRequest, RemovePartitionRangeRequest, UploadRequest,
 };
-use kvproto::kvrpcpb::SplitRegionRequest;
 use test_cluster::{SmallDisk, anonymous_bytes, until};
 
 use super::store::{Store, pair, send_all, write_messages};
+use crate::change_feed::protocol::split_region;
+use crate::servers::get_json;
 
 const NO_FILES: [PathBuf; 0] = [];
 
@@ -37,9 +38,7 @@ async fn download_accepts_an_old_epoch_and_ingest_rejects_it() {
     let store = Store::start("").await;
     let (_, request) = store.backup_file().await;
 
-    let mut split = SplitRegionRequest::default();
-    split.mut_split_keys().push(b"o".to_vec());
-    assert_eq!(store.wire.call(split).await.get_regions().len(), 2);
+    assert_eq!(split_region(&store.wire, &["o"]).await.len(), 2);
 
     let response = store.importer.download(&request).unwrap();
     assert!(!response.has_error() && !response.is_empty, "{response:?}");
@@ -209,8 +208,7 @@ async fn staging_fails_on_a_full_disk_and_works_when_it_is_freed() {
 #[tokio::test]
 async fn configuration_has_the_number_of_import_threads() {
     let store = Store::start("").await;
-    let config = test_cluster::get(store.server.status_address(), "/config");
-    let config: serde_json::Value = serde_json::from_str(&config.await.unwrap().body).unwrap();
+    let config = get_json(store.server.status_address(), "/config").await;
     assert_eq!(config["import"]["num-threads"], 4);
 }
 

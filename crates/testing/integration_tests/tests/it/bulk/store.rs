@@ -10,9 +10,10 @@ use kvproto::errorpb;
 use kvproto::import_sstpb::{
     DownloadRequest, ImportSstClient, MultiIngestRequest, Pair, SSTMeta, WriteRequest,
 };
+use kvproto::kvrpcpb::Context;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{TikvServer, get, until};
+use test_cluster::{TikvServer, pd_api, until};
 use tikv_client::TransactionClient;
 
 use crate::clients;
@@ -29,7 +30,7 @@ pub(super) struct Store {
 }
 
 /// Sends the messages of a client stream, and returns its response or the text of its error.
-pub(super) async fn send_all<Q, R: Unpin>(
+pub(crate) async fn send_all<Q, R: Unpin>(
     (mut sink, response): (ClientCStreamSender<Q>, ClientCStreamReceiver<R>),
     messages: impl IntoIterator<Item = Q>,
 ) -> Result<R, String> {
@@ -44,14 +45,30 @@ pub(super) async fn send_all<Q, R: Unpin>(
     response.await.map_err(|error| error.to_string())
 }
 
-pub(super) fn pair(key: &str, value: &str) -> Pair {
+pub(crate) fn pair(key: &str, value: &str) -> Pair {
     let mut pair = Pair::default();
     (pair.key, pair.value) = (key.into(), value.into());
     pair
 }
 
+/// Returns the identity of an SST for the region of `context`.
+pub(crate) fn sst_meta(uuid: u128, context: &Context) -> SSTMeta {
+    let mut meta = SSTMeta::default();
+    meta.set_uuid(uuid.to_be_bytes().to_vec());
+    meta.set_region_id(context.get_region_id());
+    meta.set_region_epoch(context.get_region_epoch().clone());
+    meta
+}
+
+pub(crate) fn ingest_request(context: Context, ssts: &[SSTMeta]) -> MultiIngestRequest {
+    let mut request = MultiIngestRequest::default();
+    request.set_context(context);
+    request.set_ssts(ssts.into());
+    request
+}
+
 /// Returns the two messages of a Write.
-pub(super) fn write_messages(meta: SSTMeta, commit_ts: u64, pairs: Vec<Pair>) -> [WriteRequest; 2] {
+pub(crate) fn write_messages(meta: SSTMeta, commit_ts: u64, pairs: Vec<Pair>) -> [WriteRequest; 2] {
     let [mut first, mut second] = <[WriteRequest; 2]>::default();
     first.set_meta(meta);
     second.mut_batch().set_commit_ts(commit_ts);
@@ -67,6 +84,19 @@ pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
         false => vec![path],
     };
     entries.flat_map(|entry| below(entry.path())).collect()
+}
+
+/// Returns the files of [`files_below`] that have an extension.
+pub(crate) fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut files = files_below(dir);
+    files.retain(|path| path.extension().is_some_and(|own| own == extension));
+    files
+}
+
+/// Moves the GC safe point to the present.
+pub(super) async fn advance_safe_point(client: &TransactionClient) {
+    let now = client.current_timestamp().await.unwrap();
+    assert!(client.gc(now).await.unwrap());
 }
 
 impl Store {
@@ -97,9 +127,7 @@ impl Store {
 
     /// Returns a document of PD's API.
     pub(super) async fn pd(&self, path: &str) -> Value {
-        let address = self.server.pd_endpoints()[0].parse().unwrap();
-        let response = get(address, &format!("/pd/api/v1{path}")).await.unwrap();
-        serde_json::from_str(&response.body).unwrap()
+        pd_api::get(self.server.pd_address(), path).await.unwrap()
     }
 
     /// Returns the staged and the unfinished files.
@@ -109,12 +137,8 @@ impl Store {
 
     /// Returns a new identity in the first epoch of the region.
     pub(super) fn meta(&self) -> SSTMeta {
-        let (mut meta, mut ctx) = (SSTMeta::default(), self.wire.ctx());
-        let uuid = u128::from(self.last_uuid.fetch_add(1, Ordering::Relaxed));
-        meta.set_uuid(uuid.to_be_bytes().to_vec());
-        meta.set_region_id(ctx.get_region_id());
-        meta.set_region_epoch(ctx.take_region_epoch());
-        meta
+        let uuid = self.last_uuid.fetch_add(1, Ordering::Relaxed);
+        sst_meta(uuid.into(), &self.wire.ctx())
     }
 
     pub(super) async fn stage(&self, ts: u64, pairs: Vec<Pair>) -> Result<Vec<SSTMeta>, String> {
@@ -123,10 +147,13 @@ impl Store {
         Ok(response.metas.into())
     }
 
+    /// Stages pairs at a new timestamp.
+    pub(super) async fn stage_now(&self, pairs: Vec<Pair>) -> Vec<SSTMeta> {
+        self.stage(self.now().await, pairs).await.unwrap()
+    }
+
     pub(super) async fn try_ingest(&self, ssts: &[SSTMeta]) -> Option<errorpb::Error> {
-        let mut request = MultiIngestRequest::default();
-        request.set_context(self.wire.ctx());
-        request.set_ssts(ssts.into());
+        let request = ingest_request(self.wire.ctx(), ssts);
         let response = self.importer.multi_ingest_async(&request).unwrap();
         response.await.unwrap().error.into_option()
     }

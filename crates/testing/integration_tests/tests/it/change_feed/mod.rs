@@ -7,12 +7,37 @@ mod stream;
 pub(crate) mod watch;
 
 use client::{Client, Config, TimeStamp, TransactionOptions};
+use kvproto::pdpb::{GetMembersRequest, PdClient, RequestHeader};
 use serde_json::Value;
-use test_cluster::TikvServer;
+use test_cluster::{TikvServer, request};
 
-use crate::failures::{ctl, text};
+use crate::failures::{ctl, ctl_succeeds};
 
 pub(crate) const API_V2: &str = "[storage]\napi-version = 2\nenable-ttl = true\n";
+
+/// Starts a server with keyspaces, and connects to the default one.
+pub(crate) async fn start_v2() -> (TikvServer, Client) {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let client = connect_to_keyspace(&server).await;
+    (server, client)
+}
+
+/// Creates a keyspace from its definition in JSON.
+pub(crate) async fn create_keyspace(server: &TikvServer, definition: &str) {
+    let pd = server.pd_address();
+    let body = definition.as_bytes();
+    let created = request(pd, "POST", "/pd/api/v2/keyspaces", &[], body);
+    assert_eq!(created.await.unwrap().status, 200);
+}
+
+/// Returns the header for requests to this PD.
+pub(crate) fn request_header(pd: &PdClient) -> RequestHeader {
+    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
+
+    let mut header = RequestHeader::default();
+    header.set_cluster_id(members.get_header().cluster_id);
+    header
+}
 
 pub(crate) async fn connect(server: &TikvServer) -> Client {
     Client::connect(&server.pd_endpoints().join(","))
@@ -51,11 +76,8 @@ pub(crate) fn split_at(server: &TikvServer, key: &str) {
     let regions = ctl(&endpoints, &format!("--json regions --key {key}")).stdout;
     let regions: Value = serde_json::from_slice(&regions).unwrap();
 
-    let split = ctl(
-        &endpoints,
-        &format!("split-region {} {key}", regions[0]["id"]),
-    );
-    assert!(split.status.success(), "{}", text(&split));
+    let split = format!("split-region {} {key}", regions[0]["id"]);
+    ctl_succeeds(&endpoints, &split);
 }
 
 pub(crate) fn text_of(bytes: &[u8]) -> String {

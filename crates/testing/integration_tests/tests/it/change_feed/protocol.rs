@@ -3,34 +3,32 @@
 use client::{Client, TransactionOptions};
 use kvproto::cdcpb::ChangeDataRequest_KvAPI as KvApi;
 use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CleanupRequest, CommitRequest, DeleteRangeRequest,
-    FlashbackToVersionRequest, PrepareFlashbackToVersionRequest, SplitRegionRequest,
+    CleanupRequest, DeleteRangeRequest, FlashbackToVersionRequest, MvccGetByKeyRequest, MvccInfo,
+    PrepareFlashbackToVersionRequest, SplitRegionRequest,
 };
+use kvproto::metapb::Region;
 use test_cluster::TikvServer;
+use test_tools::requests;
 
 use super::stream::Stream;
 use super::{commit, commit_with, connect};
 use crate::failures::{ctl, eventually, text};
-use crate::wire::Wire;
+use crate::servers::start_one_region;
+use crate::wire::{Outcome, Rpc, Wire};
 
 pub(super) const ALL_KEYS: [&str; 2] = ["", ""];
 pub(super) const LONG_TTL_MS: u64 = 600_000;
 
 /// A server with one region.
-pub(super) struct Store {
-    pub(super) server: TikvServer,
-    pub(super) client: Client,
-    pub(super) wire: Wire,
+pub(crate) struct Store {
+    pub(crate) server: TikvServer,
+    pub(crate) client: Client,
+    pub(crate) wire: Wire,
 }
 
 impl Store {
-    pub(super) async fn start(config: &str) -> Store {
-        let server = TikvServer::builder()
-            .one_region()
-            .config(config)
-            .start()
-            .await
-            .unwrap();
+    pub(crate) async fn start(config: &str) -> Store {
+        let server = start_one_region(config).await;
 
         Store {
             client: connect(&server).await,
@@ -50,43 +48,52 @@ impl Store {
     /// Leaves a lock, and returns its start timestamp.
     async fn lock(&self, key: &str) -> u64 {
         let start_ts = self.now().await;
-        self.wire
-            .prewrite(key.as_bytes(), &[key.as_bytes()], start_ts, LONG_TTL_MS)
-            .await;
+        lock_key(&self.wire, key, start_ts, LONG_TTL_MS).await;
         start_ts
     }
+}
 
-    async fn roll_back(&self, key: &str, start_ts: u64) {
-        let mut request = BatchRollbackRequest::default();
-        request.mut_keys().push(key.into());
-        request.set_start_version(start_ts);
-        assert!(!self.wire.call(request).await.has_error());
-    }
+/// Asserts that the response to an `R` has no error of any kind.
+#[track_caller]
+pub(crate) fn assert_done<R: Rpc>(response: R::Response) {
+    let outcome = R::outcome(response);
+    assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
+}
+
+/// Prewrites a transaction of one key.
+pub(crate) async fn lock_key(wire: &Wire, key: &str, start_ts: u64, ttl_ms: u64) {
+    let key = key.as_bytes();
+    wire.prewrite(key, &[key], start_ts, ttl_ms).await;
 }
 
 pub(crate) async fn commit_lock(wire: &Wire, key: &str, start_ts: u64, commit_ts: u64) {
-    let mut request = CommitRequest::default();
-    request.mut_keys().push(key.into());
-    request.set_start_version(start_ts);
-    request.set_commit_version(commit_ts);
-
-    let response = wire.call(request).await;
-    assert!(
-        !response.has_error() && !response.has_region_error(),
-        "{response:?}"
-    );
+    wire.serve(requests::commit([key], start_ts, commit_ts))
+        .await;
 }
 
-pub(crate) async fn delete_range(wire: &Wire, [start, end]: [&str; 2]) {
+pub(crate) fn range_deletion(start: &str, end: &str) -> DeleteRangeRequest {
     let mut request = DeleteRangeRequest::default();
     request.set_start_key(start.into());
     request.set_end_key(end.into());
+    request
+}
 
-    let response = wire.call(request).await;
-    assert!(
-        response.error.is_empty() && !response.has_region_error(),
-        "{response:?}"
-    );
+pub(crate) async fn delete_range(wire: &Wire, [start, end]: [&str; 2]) {
+    wire.serve(range_deletion(start, end)).await;
+}
+
+/// Splits the region of the wire, and returns the parts.
+pub(crate) async fn split_region(wire: &Wire, keys: &[&str]) -> Vec<Region> {
+    let mut request = SplitRegionRequest::default();
+    request.set_split_keys(keys.iter().map(|key| (*key).into()).collect());
+    wire.call(request).await.regions.into()
+}
+
+/// Returns the lock, the write records and the values of a key.
+pub(crate) async fn mvcc_info(wire: &Wire, key: &str) -> MvccInfo {
+    let mut request = MvccGetByKeyRequest::default();
+    request.set_key(key.into());
+    wire.call(request).await.take_info()
 }
 
 #[tokio::test]
@@ -102,8 +109,7 @@ async fn scanned_and_applied_rows_have_their_old_values() {
     commit(client, &[("a", &long)]).await;
 
     let mut stream = store.stream();
-    stream.subscribe(1, ALL_KEYS, checkpoint).await;
-    stream.until(1, |received| received.is_initialized).await;
+    stream.initialize(1, ALL_KEYS, checkpoint).await;
 
     commit_with(client, two_phases, &[("a", "3")]).await;
     commit(client, &[("a", "")]).await;
@@ -141,8 +147,7 @@ async fn old_value_of_a_flashback_may_be_newer_than_its_start() {
     assert_eq!(store.wire.call(prepare).await.error, "");
 
     let mut stream = store.stream();
-    stream.subscribe(1, ALL_KEYS, checkpoint).await;
-    stream.until(1, |received| received.is_initialized).await;
+    stream.initialize(1, ALL_KEYS, checkpoint).await;
 
     let commit_ts = store.now().await;
     let mut flashback = FlashbackToVersionRequest::default();
@@ -175,10 +180,7 @@ async fn each_range_of_a_region_gets_exactly_its_keys() {
 
     let mut stream = store.stream();
     for (request_id, (range, _)) in (1..).zip(ranges) {
-        stream.subscribe(request_id, range, checkpoint).await;
-        stream
-            .until(request_id, |received| received.is_initialized)
-            .await;
+        stream.initialize(request_id, range, checkpoint).await;
     }
     let last = commit(&store.client, &pairs).await.into_inner();
 
@@ -204,10 +206,7 @@ async fn resolved_timestamp_waits_for_each_lock_and_then_catches_up() {
 
     let rolled_back = store.lock("rolled back").await;
     let deleted = store.lock("deleted").await;
-    store
-        .wire
-        .prewrite(b"deleted", &[b"deleted"], deleted, LONG_TTL_MS)
-        .await;
+    lock_key(&store.wire, "deleted", deleted, LONG_TTL_MS).await;
 
     let mut assert_held_at = async |ts: u64| {
         stream.until_resolved(1, ts).await;
@@ -229,7 +228,8 @@ async fn resolved_timestamp_waits_for_each_lock_and_then_catches_up() {
     commit_lock(&store.wire, "scanned", scanned, store.now().await).await;
     assert_held_at(rolled_back).await;
 
-    store.roll_back("rolled back", rolled_back).await;
+    let rollback = requests::rollback(["rolled back"], rolled_back);
+    store.wire.serve(rollback).await;
     assert_held_at(deleted).await;
 
     // The lock goes without a record, so the client must subscribe again.
@@ -244,8 +244,7 @@ async fn resolved_timestamp_waits_for_each_lock_and_then_catches_up() {
 async fn rollback_at_the_timestamp_of_a_commit_is_no_second_commit() {
     let store = Store::start("").await;
     let mut stream = store.stream();
-    stream.subscribe(1, ALL_KEYS, store.now().await).await;
-    stream.until(1, |received| received.is_initialized).await;
+    stream.initialize(1, ALL_KEYS, store.now().await).await;
 
     let commit_ts = commit(&store.client, &[("k", "v")]).await.into_inner();
 
@@ -279,9 +278,7 @@ async fn name_is_free_again_after_each_way_to_end() {
     drop(broken);
     stream.until_resolved(1, store.now().await).await;
 
-    let mut split = SplitRegionRequest::default();
-    split.mut_split_keys().push(b"m".to_vec());
-    let regions = store.wire.call(split).await.take_regions();
+    let regions = split_region(&store.wire, &["m"]).await;
     assert!(stream.until_error(1).await.has_epoch_not_match());
 
     stream.subscribe(1, ALL_KEYS, checkpoint).await;
@@ -328,8 +325,7 @@ async fn bad_requests_get_their_errors() {
 
     // The rejection of a duplicate does not end the first subscription. So its rows must have
     // arrived before, and its resolved timestamps go on.
-    stream.subscribe(5, ALL_KEYS, checkpoint).await;
-    stream.until(5, |received| received.is_initialized).await;
+    stream.initialize(5, ALL_KEYS, checkpoint).await;
 
     let of_first = stream.received.remove(&5).unwrap();
     stream.subscribe(5, ALL_KEYS, checkpoint).await;

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use serde_json::Value;
-use test_cluster::{PdServer, TikvServer, Wait, get, request};
+use serde_json::json;
+use test_cluster::{PdServer, TikvServer, pd_api, poll_until};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
-use super::protocol::{ALL_KEYS, LONG_TTL_MS, Store};
+use super::protocol::{ALL_KEYS, LONG_TTL_MS, Store, lock_key};
+use super::watch::open_watch;
 use super::{commit, connect};
 use crate::catch_up::metric;
-use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::replicas::until_replicated;
+use crate::servers::{start_store, start_stores};
 
 const TIMEOUT: Duration = Duration::from_secs(100);
 const QUOTA_BYTES: u64 = 4 << 20;
@@ -30,11 +32,7 @@ async fn feed_memory(server: &TikvServer) -> u64 {
 }
 
 async fn until_memory_returns(server: &TikvServer) {
-    let mut wait = Wait::up_to(TIMEOUT);
-
-    while feed_memory(server).await > 0 {
-        wait.pause("the feed still holds memory").await;
-    }
+    poll_until(TIMEOUT, || feed_memory(server), |bytes| *bytes == 0).await;
 }
 
 #[tokio::test]
@@ -127,22 +125,11 @@ async fn hibernated_regions_advance_without_a_raft_message() {
 
     // An embedded PD has a Raft group of its own, which never sleeps.
     let pd = PdServer::start().await.unwrap();
-    let endpoint = pd.address().to_string();
-
-    let mut servers = Vec::new();
-    for _ in 0..3 {
-        let builder =
-            TikvServer::builder().config("[raftstore]\nraft-base-tick-interval = '100ms'");
-        servers.push(builder.pd_endpoints(&endpoint).start().await.unwrap());
-    }
-    let replicated = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, replicated, |region, _| voters(region) == 3).await;
+    let servers = start_stores(&pd, 3, "[raftstore]\nraft-base-tick-interval = '100ms'").await;
+    until_replicated(&pd.address().to_string()).await;
 
     let client = connect(&servers[0]).await;
-    let mut watch = client
-        .watch(KeySpan::from(..), WatchOptions::now())
-        .await
-        .unwrap();
+    let mut watch = open_watch(&client, KeySpan::from(..), WatchOptions::now()).await;
 
     let sent_messages = async || {
         let mut total = 0;
@@ -185,24 +172,15 @@ async fn gc_passes_abandoned_transactions_beside_a_feed() {
     for number in 0..1000 {
         let key = format!("abandoned {number}");
         last_start_ts = store.now().await;
-        store
-            .wire
-            .prewrite(key.as_bytes(), &[key.as_bytes()], last_start_ts, 1)
-            .await;
+        lock_key(&store.wire, &key, last_start_ts, 1).await;
     }
 
     // Only GC resolves them, and it must not wait for the feed that waits for them.
     stream.until_resolved(1, last_start_ts + 1).await;
 
-    let mut wait = Wait::up_to(TIMEOUT);
-    let error = loop {
-        let options = WatchOptions::after(checkpoint.into());
-        match store.client.watch(KeySpan::key("k"), options).await {
-            Ok(watch) => drop(watch),
-            Err(error) => break error,
-        }
-        wait.pause("the watch can still resume").await;
-    };
+    let options = || WatchOptions::after(checkpoint.into());
+    let resume = async || store.client.watch(KeySpan::key("k"), options()).await.err();
+    let error = poll_until(TIMEOUT, resume, Option::is_some).await.unwrap();
     assert!(
         matches!(error, Error::Compacted { safe_point, .. } if safe_point.into_inner() > checkpoint),
         "{error}"
@@ -215,27 +193,16 @@ async fn gc_follows_a_watch_beside_a_dead_store_and_an_empty_store() {
     let pd = PdServer::start_with(flags.map(String::from).into())
         .await
         .unwrap();
-    let endpoint = pd.address().to_string();
-    let start_store = || TikvServer::builder().pd_endpoints(&endpoint).start();
-
-    let mut servers = Vec::new();
-    for _ in 0..3 {
-        servers.push(start_store().await.unwrap());
-    }
-    let replicated = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, replicated, |region, _| voters(region) == 3).await;
+    let mut servers = start_stores(&pd, 3, "").await;
+    until_replicated(&pd.address().to_string()).await;
 
     // No replica may move to the fourth store.
-    let limits = br#"{"region-schedule-limit": 0, "replica-schedule-limit": 0}"#;
-    let response = request(pd.address(), "POST", "/pd/api/v1/config", &[], limits).await;
-    assert_eq!(response.unwrap().status, 200);
-    let _empty_store = start_store().await.unwrap();
+    let limits = json!({"region-schedule-limit": 0, "replica-schedule-limit": 0});
+    pd_api::post(pd.address(), "config", &limits).await.unwrap();
+    let _empty_store = start_store(&pd, "").await;
 
     let client = connect(&servers[0]).await;
-    let mut watch = client
-        .watch(KeySpan::from(..), WatchOptions::now())
-        .await
-        .unwrap();
+    let mut watch = open_watch(&client, KeySpan::from(..), WatchOptions::now()).await;
     servers[0].kill().unwrap();
     let commit_ts = commit(&client, &[("k", "v")]).await;
 
@@ -249,8 +216,7 @@ async fn gc_follows_a_watch_beside_a_dead_store_and_an_empty_store() {
                 changes += batch.len();
             }
 
-            let listing = get(pd.address(), "/pd/api/v1/gc/safepoint").await.unwrap();
-            let listing: Value = serde_json::from_str(&listing.body).unwrap();
+            let listing = pd_api::get(pd.address(), "gc/safepoint").await.unwrap();
             if listing["gc_safe_point"].as_u64().unwrap() > commit_ts.into_inner() {
                 return changes;
             }

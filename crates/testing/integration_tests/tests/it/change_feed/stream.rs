@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct Received {
     pub(super) rows: Vec<Event_Row>,
-    pub(super) is_initialized: bool,
+    is_initialized: bool,
     pub(super) resolved_ts: u64,
     pub(super) error: Option<cdcpb::Error>,
 }
@@ -132,6 +132,13 @@ impl Stream {
         self.send(request).await;
     }
 
+    /// Subscribes, and waits until the incremental scan has ended.
+    pub(super) async fn initialize(&mut self, request_id: u64, range: [&str; 2], checkpoint: u64) {
+        self.subscribe(request_id, range, checkpoint).await;
+        self.until(request_id, |received| received.is_initialized)
+            .await;
+    }
+
     pub(super) async fn deregister(&mut self, request_id: u64) {
         let mut request = self.request(request_id, 0);
         request.mut_deregister();
@@ -139,11 +146,7 @@ impl Stream {
     }
 
     /// Takes messages until a condition holds for one subscription.
-    pub(super) async fn until(
-        &mut self,
-        request_id: u64,
-        holds: impl Fn(&Received) -> bool,
-    ) -> &Received {
+    async fn until(&mut self, request_id: u64, holds: impl Fn(&Received) -> bool) -> &Received {
         let take_messages = async {
             while !holds(&self.received[&request_id]) {
                 self.take_message().await;
@@ -172,7 +175,7 @@ impl Stream {
         received.error.clone().unwrap()
     }
 
-    pub(super) async fn take_message(&mut self) {
+    async fn take_message(&mut self) {
         let mut message = self.messages.next().await.unwrap().unwrap();
 
         for event in message.take_events() {

@@ -2,21 +2,39 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
+use client::{Change, Client, Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use kvproto::kvrpcpb::PrewriteRequest;
 use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
-use super::protocol::{Store, commit_lock, delete_range};
-use super::{API_V2, commit, connect, connect_to_keyspace, split_at, text_of};
+use super::protocol::{Store, commit_lock, delete_range, lock_key};
+use super::{API_V2, commit, connect, create_keyspace, split_at, start_v2, text_of};
 use crate::catch_up::three_stores;
-use crate::failures::{ctl, eventually, text};
-use crate::replicas::{FIRST_REGIONS, until};
-use crate::wire::{Wire, put};
+use crate::failures::{ctl, ctl_succeeds, eventually, text};
+use crate::replicas::until_others_lead;
+use crate::servers::start_one_region;
+use crate::wire::Wire;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) async fn open_watch(
+    client: &Client,
+    span: impl Into<KeySpan>,
+    options: WatchOptions,
+) -> Watch {
+    client.watch(span, options).await.unwrap()
+}
+
+/// Returns the changes of the next commit.
+pub(crate) async fn next_changes(watch: &mut Watch) -> Vec<Change> {
+    loop {
+        if let WatchEvent::Changes { changes, .. } = watch.next().await.unwrap().unwrap() {
+            return changes;
+        }
+    }
+}
 
 /// Returns a line for each page of the snapshot and each batch, up to the position `ts`.
 pub(crate) async fn lines_until(watch: &mut Watch, ts: TimeStamp) -> Result<Vec<String>, Error> {
@@ -44,6 +62,11 @@ pub(crate) async fn lines_until(watch: &mut Watch, ts: TimeStamp) -> Result<Vec<
     Ok(lines)
 }
 
+#[track_caller]
+pub(crate) fn assert_reset(lines: Result<Vec<String>, Error>) {
+    assert!(matches!(lines, Err(Error::Reset { .. })), "{lines:?}");
+}
+
 #[tokio::test]
 async fn transactions_arrive_whole_and_once_across_a_split_and_a_restart() {
     let mut server = TikvServer::start().await.unwrap();
@@ -68,10 +91,7 @@ async fn transactions_arrive_whole_and_once_across_a_split_and_a_restart() {
     drop(watch);
     let fourth = commit(&client, &[("b", "4")]).await;
 
-    let mut resumed = client
-        .watch("a".., WatchOptions::after(position))
-        .await
-        .unwrap();
+    let mut resumed = open_watch(&client, "a".., WatchOptions::after(position)).await;
     assert_eq!(lines_until(&mut resumed, fourth).await.unwrap(), ["b=4"]);
 }
 
@@ -81,10 +101,7 @@ async fn range_deletion_ends_the_watches_of_its_keys_even_if_they_were_away() {
     let client = store.client.clone();
     let before = commit(&client, &[("a", "1"), ("m", "1")]).await;
 
-    let mut present = client
-        .watch("a".."b", WatchOptions::after(before))
-        .await
-        .unwrap();
+    let mut present = open_watch(&client, "a".."b", WatchOptions::after(before)).await;
     lines_until(&mut present, before.next()).await.unwrap();
 
     delete_range(&store.wire, ["a", "c"]).await;
@@ -98,35 +115,19 @@ async fn range_deletion_ends_the_watches_of_its_keys_even_if_they_were_away() {
     store.server.kill().unwrap();
     store.server.restart().await.unwrap();
 
-    let mut away = client
-        .watch("a".."b", WatchOptions::after(before))
-        .await
-        .unwrap();
-    assert!(matches!(
-        lines_until(&mut away, after).await,
-        Err(Error::Reset { .. })
-    ));
+    let mut away = open_watch(&client, "a".."b", WatchOptions::after(before)).await;
+    assert_reset(lines_until(&mut away, after).await);
 
-    let mut elsewhere = client
-        .watch("c".., WatchOptions::after(before))
-        .await
-        .unwrap();
+    let mut elsewhere = open_watch(&client, "c".., WatchOptions::after(before)).await;
     assert_eq!(lines_until(&mut elsewhere, after).await.unwrap(), ["m=2"]);
 }
 
 #[tokio::test]
 async fn watch_resolves_the_lock_of_a_dead_client() {
     let store = Store::start("").await;
-    let mut watch = store
-        .client
-        .watch("a".., WatchOptions::now())
-        .await
-        .unwrap();
+    let mut watch = open_watch(&store.client, "a".., WatchOptions::now()).await;
 
-    store
-        .wire
-        .prewrite(b"dead", &[b"dead"], store.now().await, 1)
-        .await;
+    lock_key(&store.wire, "dead", store.now().await, 1).await;
     let later = commit(&store.client, &[("later", "v")]).await;
 
     assert_eq!(lines_until(&mut watch, later).await.unwrap(), ["later=v"]);
@@ -134,8 +135,7 @@ async fn watch_resolves_the_lock_of_a_dead_client() {
 
 #[tokio::test]
 async fn raw_keys_are_watched_only_under_api_v2() {
-    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let client = connect_to_keyspace(&server).await;
+    let (server, client) = start_v2().await;
     let raw = client.raw();
     raw.put("k", "old").await.unwrap();
 
@@ -171,9 +171,7 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
     let endpoint = pd.address().to_string();
 
     servers[0].pause().unwrap();
-    let paused = servers[0].client_address().to_string();
-    let others_lead = ("another leader", FIRST_REGIONS);
-    until(&endpoint, others_lead, |_, leader| leader != paused).await;
+    until_others_lead(&servers[0], &endpoint).await;
 
     let client = connect(&servers[1]).await;
     let mut watch = client.watch("a".."b", WatchOptions::now()).await.unwrap();
@@ -181,7 +179,7 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
     assert_eq!(lines_until(&mut watch, commit_ts).await.unwrap(), ["a=1"]);
 
     // A count would wait for the paused store, and destroy nothing meanwhile.
-    let destroy = move || ctl(&[endpoint], "unsafe-destroy-range a b --yes --no-count");
+    let destroy = move || ctl_succeeds(&[endpoint], "unsafe-destroy-range a b --yes --no-count");
     let destruction = tokio::task::spawn_blocking(destroy);
 
     let ended = timeout(
@@ -192,18 +190,16 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
     servers[0].resume().unwrap();
     assert!(matches!(ended, Ok(Err(Error::Reset { .. }))), "{ended:?}");
 
-    let output = destruction.await.unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    destruction.await.unwrap();
 }
 
 #[tokio::test]
 async fn watch_after_the_last_read_before_a_range_deletion_is_reset() {
-    let server = TikvServer::builder().one_region().start().await.unwrap();
-    let client = connect(&server).await;
-    let wire = Wire::connect(&server).await;
+    let store = Store::start("").await;
+    let Store { client, wire, .. } = &store;
 
     for _ in 0..10 {
-        let mut last_read = commit(&client, &[("k", "v")]).await;
+        let mut last_read = commit(client, &[("k", "v")]).await;
         let read_until_gone = async {
             while let snapshot = client.snapshot().await.unwrap()
                 && snapshot.get("k").await.unwrap().is_some()
@@ -211,9 +207,9 @@ async fn watch_after_the_last_read_before_a_range_deletion_is_reset() {
                 last_read = snapshot.timestamp();
             }
         };
-        futures::join!(delete_range(&wire, ["k", "l"]), read_until_gone);
+        futures::join!(delete_range(wire, ["k", "l"]), read_until_gone);
 
-        let end = commit(&client, &[("k2", "v")]).await;
+        let end = commit(client, &[("k2", "v")]).await;
         let changes_after = async |ts| {
             let mut watch = client.watch("k".., WatchOptions::after(ts)).await.unwrap();
             lines_until(&mut watch, end).await
@@ -270,8 +266,7 @@ async fn watch_catches_up_on_2_gib_with_its_default_buffer() {
 
 #[tokio::test]
 async fn compaction_keeps_an_expired_raw_value_for_a_watch() {
-    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let client = connect_to_keyspace(&server).await;
+    let (server, client) = start_v2().await;
     let run = |words: &str| {
         text(&ctl(
             &server.pd_endpoints(),
@@ -295,46 +290,31 @@ async fn compaction_keeps_an_expired_raw_value_for_a_watch() {
 
 #[tokio::test]
 async fn previous_value_of_an_unlocked_key_is_that_before_its_commit() {
-    let server = TikvServer::builder().one_region().start().await.unwrap();
-    let client = connect(&server).await;
-    let wire = Wire::connect(&server).await;
+    let store = Store::start("").await;
+    let Store { client, wire, .. } = &store;
 
-    let start_ts = client.timestamp().await.unwrap().into_inner();
-    commit(&client, &[("k", "newer than the start")]).await;
+    let start_ts = store.now().await;
+    commit(client, &[("k", "newer than the start")]).await;
 
-    let mut watch = client
-        .watch("k".., WatchOptions::now().with_previous())
-        .await
-        .unwrap();
+    let mut watch = open_watch(client, "k".., WatchOptions::now().with_previous()).await;
     lines_until(&mut watch, client.timestamp().await.unwrap())
         .await
         .unwrap();
 
-    let mut prewrite = PrewriteRequest::default();
-    prewrite.mut_mutations().push(put(b"k", b"v"));
+    let mut prewrite = requests::prewrite([put("k", "v")], start_ts);
+    prewrite.set_lock_ttl(0);
     prewrite.mut_pessimistic_actions().push(Default::default());
-    prewrite.set_primary_lock("k".into());
-    prewrite.set_start_version(start_ts);
     prewrite.set_for_update_ts(start_ts);
     assert_eq!(wire.call(prewrite).await.get_errors(), []);
-    commit_lock(
-        &wire,
-        "k",
-        start_ts,
-        client.timestamp().await.unwrap().into_inner(),
-    )
-    .await;
+    commit_lock(wire, "k", start_ts, store.now().await).await;
 
-    loop {
-        if let WatchEvent::Changes { changes, .. } = watch.next().await.unwrap().unwrap() {
-            return assert_eq!(changes[0].previous, Some("newer than the start".into()));
-        }
-    }
+    let changes = next_changes(&mut watch).await;
+    assert_eq!(changes[0].previous, Some("newer than the start".into()));
 }
 
 #[tokio::test]
 async fn state_belongs_to_its_keys_and_a_reset_ends_the_hold() {
-    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let server = start_one_region("").await;
     let run = |words: &str| text(&ctl(&server.pd_endpoints(), words));
 
     let home = tempfile::TempDir::new().unwrap();
@@ -357,11 +337,8 @@ async fn hold_in_a_keyspace_with_its_own_gc_is_listed() {
     let server = TikvServer::builder().config(API_V2).start().await.unwrap();
     let run = |words: &str| text(&ctl(&server.pd_endpoints(), words));
 
-    let pd = server.pd_endpoints()[0].parse().unwrap();
-    let keyspace = br#"{"name":"shop","config":{"gc_management_type":"keyspace_level"}}"#;
-    test_cluster::request(pd, "POST", "/pd/api/v2/keyspaces", &[], keyspace)
-        .await
-        .unwrap();
+    let keyspace = r#"{"name":"shop","config":{"gc_management_type":"keyspace_level"}}"#;
+    create_keyspace(&server, keyspace).await;
 
     run("--keyspace shop watch --snapshot --until 1 --name job --hold 1h");
     let holds = run("gc");
@@ -373,7 +350,7 @@ async fn hold_in_a_keyspace_with_its_own_gc_is_listed() {
 
 #[tokio::test]
 async fn empty_previous_value_differs_from_none() {
-    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let server = start_one_region("").await;
     let client = connect(&server).await;
 
     let mut transaction = client.begin().await.unwrap();
@@ -383,10 +360,7 @@ async fn empty_previous_value_differs_from_none() {
 
     let options = WatchOptions::after(position).with_previous();
     let mut watch = client.watch("a".., options).await.unwrap();
-    loop {
-        if let WatchEvent::Changes { changes, .. } = watch.next().await.unwrap().unwrap() {
-            let previous = Vec::from_iter(changes.into_iter().map(|change| change.previous));
-            return assert_eq!(previous, [Some(Vec::new()), None]);
-        }
-    }
+    let changes = next_changes(&mut watch).await;
+    let previous = Vec::from_iter(changes.into_iter().map(|change| change.previous));
+    assert_eq!(previous, [Some(Vec::new()), None]);
 }

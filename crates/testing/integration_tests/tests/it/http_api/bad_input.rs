@@ -1,9 +1,9 @@
 //! Mistakes, limits, and the requests of web pages. None of them may change a key.
 
 use serde_json::json;
-use test_cluster::{Cluster, exchange};
+use test_cluster::exchange;
 
-use super::{Api, assert_fails, failure, start, success};
+use super::{Api, assert_fails, failure, start, start_cluster, success};
 
 async fn assert_has_no_key(api: Api) {
     assert_eq!(success(&api.get("/v1/kv").await)["items"], json!([]));
@@ -133,10 +133,10 @@ async fn value_is_never_served_as_html() {
 /// PD and the region lose their quorum together, so the put fails before it sends anything.
 #[tokio::test]
 async fn server_without_a_quorum_is_unavailable() {
-    let mut cluster = Cluster::start_with_api().await.unwrap();
+    let (mut cluster, apis) = start_cluster().await;
     let leader = cluster.pd_leader().await.unwrap();
     let survivor = (leader + 1) % cluster.servers.len();
-    let api = Api(cluster.servers[survivor].api_address());
+    let api = apis[survivor];
 
     for (index, server) in cluster.servers.iter_mut().enumerate() {
         if index != survivor {

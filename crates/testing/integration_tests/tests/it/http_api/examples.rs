@@ -6,6 +6,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{start, success};
+use crate::change_feed::API_V2;
+use crate::operations::site::output_of;
 
 const DOCUMENT: &str = include_str!("../../../../../../docs/reference/openapi.json");
 
@@ -31,9 +33,7 @@ async fn run_example(interpreter: &str, file: &str) {
         .arg(format!("http://{}", api.0));
 
     // The server is local, whatever proxy the environment names.
-    let output = command.env("no_proxy", "*").output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), EXAMPLE_OUTPUT);
+    assert_eq!(output_of(command.env("no_proxy", "*")), EXAMPLE_OUTPUT);
     server.stop().await.unwrap();
 }
 
@@ -63,7 +63,7 @@ async fn outside_tester_finds_no_response_outside_the_schema() {
         return;
     };
 
-    for config in ["", "storage.api-version = 2\nstorage.enable-ttl = true"] {
+    for config in ["", API_V2] {
         let (mut server, api) = start(config).await;
         let home = tempfile::tempdir().unwrap();
 
@@ -71,15 +71,8 @@ async fn outside_tester_finds_no_response_outside_the_schema() {
         command.args(["run", &format!("http://{}/v1/openapi.json", api.0)]);
         command.args(SCHEMATHESIS_FLAGS.split_whitespace());
 
-        let output = command
-            .current_dir(&home)
-            .env("no_proxy", "*")
-            .output()
-            .unwrap();
-        let report = String::from_utf8_lossy(&output.stdout);
+        let report = output_of(command.current_dir(&home).env("no_proxy", "*"));
         println!("{report}");
-
-        assert!(output.status.success(), "{output:?}");
         server.stop().await.unwrap();
     }
 }

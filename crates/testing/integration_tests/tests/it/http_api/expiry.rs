@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use client::Deadline;
-use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::json;
-use test_cluster::{Cluster, TikvServer};
+use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 use txn_types::TimeStamp;
 
 use super::watch::{next_commit, open};
-use super::{Api, assert_fails, start, start_with_one_region, success, timestamp_of};
-use crate::change_feed::protocol::commit_lock;
-use crate::wire::{self, Wire};
+use super::{
+    Api, assert_fails, start, start_cluster, start_with_one_region, success, timestamp_of,
+};
+use crate::change_feed::protocol::{commit_lock, lock_key};
+use crate::change_feed::{API_V2, connect, create_keyspace};
+use crate::wire::Wire;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -46,8 +49,7 @@ async fn renewed_key_is_deleted_a_whole_ttl_after_its_last_put() {
 #[tokio::test]
 async fn later_version_does_not_expire() {
     let (mut server, api) = start("").await;
-    let endpoints = server.pd_endpoints().join(",");
-    let client = client::Client::connect(&endpoints).await.unwrap();
+    let client = connect(&server).await;
 
     // Both write the same value again.
     api.put_with_ttl("a/http", 1).await;
@@ -92,18 +94,8 @@ async fn malformed_ttl_changes_nothing() {
 
 #[tokio::test]
 async fn key_expires_after_a_restart_in_every_keyspace() {
-    let config = "storage.api-version = 2\nstorage.enable-ttl = true";
-    let (mut server, api) = start(config).await;
-
-    let body = br#"{"name": "shop"}"#;
-    let created = test_cluster::request(
-        server.pd_address(),
-        "POST",
-        "/pd/api/v2/keyspaces",
-        &[],
-        body,
-    );
-    assert_eq!(created.await.unwrap().status, 200);
+    let (mut server, api) = start(API_V2).await;
+    create_keyspace(&server, r#"{"name": "shop"}"#).await;
 
     api.put("key?keyspace=shop&ttl=3", "").await;
     api.put("key", "stays").await;
@@ -117,8 +109,7 @@ async fn key_expires_after_a_restart_in_every_keyspace() {
 
 #[tokio::test]
 async fn other_servers_expire_the_keys_of_a_dead_one() {
-    let mut cluster = Cluster::start_with_api().await.unwrap();
-    let [writer, reader] = [0, 1].map(|index| Api(cluster.servers[index].api_address()));
+    let (mut cluster, [writer, reader, _]) = start_cluster().await;
 
     let put = |number| json!({ "put": { "key": format!("k{number:03}"), "value": "", "ttl": 3 } });
     for puts in Vec::from_iter((0..700).map(put)).chunks(100) {
@@ -141,8 +132,7 @@ async fn locked_key_holds_up_no_other_and_expires_when_it_is_free() {
 
     let start_ts = api.put("clock", "").await;
     let wire = Wire::connect(&server).await;
-    wire.prewrite(b"locked", &[b"locked"], start_ts, DAY_MS)
-        .await;
+    lock_key(&wire, "locked", start_ts, DAY_MS).await;
 
     api.until_absent("a").await;
     api.until_absent("z").await;
@@ -163,19 +153,10 @@ async fn prewrite_with_ttl(server: &TikvServer, key: &str) -> u64 {
     let deadline = Deadline::new(key.as_bytes(), Duration::from_secs(1), now_ms);
     let record_key = [&Deadline::record_prefix(now_ms), key.as_bytes()].concat();
 
-    let mutations = vec![
-        wire::put(key.as_bytes(), b""),
-        wire::put(&record_key, &deadline.encode()),
-    ];
-    let mut request = PrewriteRequest::default();
-    request.set_mutations(mutations.into());
-    request.set_primary_lock(key.into());
-    request.set_start_version(start_ts);
+    let mutations = [put(key, ""), put(record_key, deadline.encode())];
+    let mut request = requests::prewrite(mutations, start_ts);
     request.set_lock_ttl(DAY_MS);
-
-    let response = Wire::connect(server).await.call(request).await;
-    assert_eq!(response.get_errors(), []);
-    assert!(!response.has_region_error(), "{response:?}");
+    Wire::connect(server).await.serve(request).await;
     start_ts
 }
 

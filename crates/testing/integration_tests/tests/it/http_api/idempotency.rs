@@ -2,9 +2,9 @@
 
 use futures::future::join_all;
 use serde_json::json;
-use test_cluster::{Cluster, Response};
+use test_cluster::Response;
 
-use super::{Api, assert_fails, start, success, timestamp_of};
+use super::{Api, assert_fails, start, start_cluster, success, timestamp_of};
 
 const ADD: &str = r#"{"success": [{"add": {"key": "count", "delta": 1}}]}"#;
 
@@ -22,13 +22,7 @@ impl Api {
 
 #[tokio::test]
 async fn concurrent_repeats_on_all_servers_get_one_response() {
-    let mut cluster = Cluster::start_with_api().await.unwrap();
-    let apis = Vec::from_iter(
-        cluster
-            .servers
-            .iter()
-            .map(|server| Api(server.api_address())),
-    );
+    let (mut cluster, apis) = start_cluster().await;
 
     for round in 1..=5 {
         let key = format!("add-{round}");

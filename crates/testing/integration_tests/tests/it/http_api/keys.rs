@@ -2,19 +2,13 @@
 
 use client::Client;
 use futures::future::join_all;
-use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::{Value, json};
-use test_cluster::{Cluster, TikvServer, request};
+use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 
-use super::{Api, assert_fails, ctl, start, success, timestamp_of};
-use crate::wire::{Wire, put};
-
-const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
-
-fn keys_of(page: &Value) -> Vec<&str> {
-    let items = page["items"].as_array().unwrap().iter();
-    items.map(|item| item["key"].as_str().unwrap()).collect()
-}
+use super::{assert_fails, ctl, keys_of, start, start_as, start_cluster, success, timestamp_of};
+use crate::change_feed::{API_V2, create_keyspace};
+use crate::wire::Wire;
 
 #[tokio::test]
 async fn keys_are_shared_with_transactional_clients() {
@@ -100,9 +94,7 @@ async fn server_retries_the_conflicts_of_one_key() {
 async fn put_that_a_get_has_missed_commits_above_all_earlier_writes() {
     // The safe timestamp would raise the store's `max_ts` too.
     let builder = TikvServer::builder().config("resolved-ts.enable = false");
-    let mut server = builder.one_region().with_api().start().await.unwrap();
-
-    let api = Api(server.api_address());
+    let (mut server, api) = start_as(builder.one_region()).await;
     let client = Client::connect(&server.pd_endpoints()[0]).await.unwrap();
     let wire = Wire::connect(&server).await;
 
@@ -114,10 +106,8 @@ async fn put_that_a_get_has_missed_commits_above_all_earlier_writes() {
 
     assert_fails(&api.get("/v1/kv/slow").await, 404, "key_not_found");
 
-    let mut slow_put = PrewriteRequest::default();
-    slow_put.mut_mutations().push(put(b"slow", b"value"));
-    slow_put.set_primary_lock(b"slow".to_vec());
-    slow_put.set_start_version(slow_start_ts);
+    let mut slow_put = requests::prewrite([put("slow", "value")], slow_start_ts);
+    slow_put.set_lock_ttl(0);
     slow_put.set_try_one_pc(true);
 
     let commit_ts = wire.call(slow_put).await.get_one_pc_commit_ts();
@@ -142,13 +132,7 @@ async fn concurrent_puts_are_each_stored_with_their_version() {
 
 #[tokio::test]
 async fn pages_come_from_one_snapshot_on_any_server() {
-    let cluster = Cluster::start_with_api().await.unwrap();
-    let apis = Vec::from_iter(
-        cluster
-            .servers
-            .iter()
-            .map(|server| Api(server.api_address())),
-    );
+    let (_cluster, apis) = start_cluster().await;
     let keys = Vec::from_iter((0..7).map(|number| format!("p/{number}")));
 
     for is_reverse in [false, true] {
@@ -221,15 +205,7 @@ async fn read_names_a_past_time() {
 #[tokio::test]
 async fn keyspaces_are_separate() {
     let (mut server, api) = start(API_V2).await;
-    let pd = server.pd_endpoints()[0].parse().unwrap();
-    let created = request(
-        pd,
-        "POST",
-        "/pd/api/v2/keyspaces",
-        &[],
-        br#"{"name":"shop"}"#,
-    );
-    assert_eq!(created.await.unwrap().status, 200);
+    create_keyspace(&server, r#"{"name":"shop"}"#).await;
 
     api.put("k", "default").await;
     api.put("k?keyspace=shop", "shop").await;

@@ -14,11 +14,12 @@ mod transactions;
 mod watch;
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{Response, TikvServer, Wait, binaries, request};
+use test_cluster::{Cluster, Response, ServerBuilder, TikvServer, poll_until, request};
+
+use crate::failures;
 
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,19 +29,24 @@ pub(crate) struct Api(pub(crate) SocketAddr);
 
 /// Starts one server with the API, and with more of a configuration file.
 async fn start(config: &str) -> (TikvServer, Api) {
-    let builder = TikvServer::builder().with_api().config(config);
-    let server = builder.start().await.unwrap();
+    start_as(TikvServer::builder().config(config)).await
+}
 
+async fn start_with_one_region() -> (TikvServer, Api) {
+    start_as(TikvServer::builder().one_region()).await
+}
+
+async fn start_as(builder: ServerBuilder) -> (TikvServer, Api) {
+    let server = builder.with_api().start().await.unwrap();
     let api = Api(server.api_address());
     (server, api)
 }
 
-async fn start_with_one_region() -> (TikvServer, Api) {
-    let builder = TikvServer::builder().with_api().one_region();
-    let server = builder.start().await.unwrap();
-
-    let api = Api(server.api_address());
-    (server, api)
+/// Starts three servers with the API.
+async fn start_cluster() -> (Cluster, [Api; 3]) {
+    let cluster = Cluster::start_with_api().await.unwrap();
+    let apis = [0, 1, 2].map(|index| Api(cluster.servers[index].api_address()));
+    (cluster, apis)
 }
 
 fn json_of(response: &Response) -> Value {
@@ -71,12 +77,15 @@ pub(crate) fn timestamp_of(document: &Value) -> u64 {
     document["timestamp"].as_str().unwrap().parse().unwrap()
 }
 
+/// Returns the keys of a page or of a range.
+fn keys_of(page: &Value) -> Vec<&str> {
+    let items = page["items"].as_array().unwrap().iter();
+    items.map(|item| item["key"].as_str().unwrap()).collect()
+}
+
 /// Runs `tikv-ctl`, which must succeed, and returns its output.
 fn ctl(server: &TikvServer, words: &str) -> String {
-    let mut command = Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", &server.pd_endpoints().join(",")]);
-
-    let output = command.args(words.split(' ')).output().unwrap();
+    let output = failures::ctl(&server.pd_endpoints(), words);
     assert!(output.status.success(), "{words}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -104,11 +113,8 @@ impl Api {
     }
 
     pub(crate) async fn until_absent(self, key: &str) {
-        let mut wait = Wait::up_to(EXPIRY_TIMEOUT);
-
-        while self.get(&format!("/v1/kv/{key}")).await.status != 404 {
-            wait.pause(format!("{key} has not expired")).await;
-        }
+        let status = async || self.get(&format!("/v1/kv/{key}")).await.status;
+        poll_until(EXPIRY_TIMEOUT, status, |status| *status == 404).await;
     }
 
     /// Returns when all deadlines within this many seconds have been reviewed.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use test_cluster::Response;
 use tokio::time::Instant;
 
-use super::{Api, assert_fails, start, success};
+use super::{Api, assert_fails, keys_of, start, success};
 
 /// The server retries conflicts for 10 s, less the backoff that would end after that time.
 const CONFLICT_RETRY_MIN: Duration = Duration::from_secs(9);
@@ -52,14 +52,6 @@ impl Api {
             self.run_operations(json!(puts)).await;
         }
     }
-}
-
-fn keys_of(result: &Value) -> Vec<&str> {
-    let items = result["items"].as_array().unwrap();
-    items
-        .iter()
-        .map(|item| item["key"].as_str().unwrap())
-        .collect()
 }
 
 #[tokio::test]

@@ -10,13 +10,14 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_cluster::{Cluster, TikvServer, Wait, free_address, request};
+use test_cluster::{Cluster, TikvServer, Wait, free_address, poll_until, request};
 use test_tools::skip::has_programs;
 use test_tools::tier::time_limit;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{Api, start, success};
+use crate::operations::site::output_of;
 
 const KILLS: usize = 30;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,11 +72,8 @@ impl Users {
 
     async fn run(&self, recipe: &str, arguments: &[&str]) -> String {
         let mut command = self.command(recipe, arguments);
-        let output = spawn_blocking(move || command.output().unwrap());
-        let output = output.await.unwrap();
-
-        assert!(output.status.success(), "{recipe}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        let output = spawn_blocking(move || output_of(&mut command));
+        output.await.unwrap()
     }
 
     /// Runs `action` at least once, and until the test stops. Returns its results.
@@ -91,11 +89,8 @@ impl Users {
     /// Waits until the counter has grown, so the cluster serves.
     async fn until_progress(&self) {
         let wanted = self.increments.get() + 4;
-        let mut wait = Wait::up_to(TIMEOUT);
-
-        while self.increments.get() < wanted {
-            wait.pause("the counter does not grow").await;
-        }
+        let increments = async || self.increments.get();
+        poll_until(TIMEOUT, increments, |count| *count >= wanted).await;
     }
 
     async fn pairs(&self, prefix: &str) -> Value {

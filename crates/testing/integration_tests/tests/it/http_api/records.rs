@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Scan, WatchEvent, WatchOptions};
+use client::{Client, Scan, WatchOptions};
 use futures::TryStreamExt as _;
 use kvproto::kvrpcpb::{
     DeleteRangeRequest, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest,
@@ -10,18 +10,18 @@ use kvproto::kvrpcpb::{
 use kvproto::pdpb::PutStoreRequest;
 use serde_json::json;
 use test_case::test_case;
-use test_cluster::{Response, TikvServer, Wait, free_address};
+use test_cluster::{Response, TikvServer, free_address, poll_until};
 use txn_types::reserved;
 
 use super::watch::{next_commit, open};
 use super::{Api, assert_fails, ctl, start, start_with_one_region, success};
+use crate::change_feed::watch::next_changes;
+use crate::change_feed::{API_V2, connect, connect_to_keyspace};
 use crate::wire::{Wire, pd_client};
 
 /// It sorts above the records.
 const HIGH_KEY: &[u8] = b"\xff\xff\xff";
 const HIGH_PATH: &str = "%ff%ff%ff";
-
-const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
 
 const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -31,19 +31,18 @@ async fn put_once(api: Api) -> Response {
     api.send("PUT /v1/kv/low?ttl=3600", &headers, b"v").await
 }
 
-async fn connect(server: &TikvServer, config: &str) -> Client {
-    let mut options = client::Config::new(&server.pd_endpoints().join(","));
-    if config == API_V2 {
-        options = options.keyspace("DEFAULT");
+/// Asserts that a scan finds only the keys on both sides of the records, in either direction.
+async fn assert_scans_skip_records(client: &Client) {
+    let cases = [
+        (Scan::from(..), [b"low", HIGH_KEY]),
+        (Scan::from(..).reverse(), [HIGH_KEY, b"low"]),
+    ];
+
+    for (scan, expected) in cases {
+        let snapshot = client.snapshot().await.unwrap();
+        let keys = snapshot.scan(scan).map_ok(|(key, _)| key);
+        assert_eq!(keys.try_collect::<Vec<_>>().await.unwrap(), expected);
     }
-    Client::connect_with(options).await.unwrap()
-}
-
-async fn scan(client: &Client, scan: Scan) -> Vec<Vec<u8>> {
-    let snapshot = client.snapshot().await.unwrap();
-    let keys = snapshot.scan(scan).map_ok(|(key, _)| key);
-
-    keys.try_collect().await.unwrap()
 }
 
 #[test_case(""; "flat keys")]
@@ -51,7 +50,10 @@ async fn scan(client: &Client, scan: Scan) -> Vec<Vec<u8>> {
 #[tokio::test]
 async fn no_list_watch_or_export_has_a_record(config: &str) {
     let (mut server, api) = start(config).await;
-    let client = connect(&server, config).await;
+    let client = match config {
+        API_V2 => connect_to_keyspace(&server).await,
+        _ => connect(&server).await,
+    };
 
     let before = client.timestamp().await.unwrap();
     let mut live = open(api, "", None).await;
@@ -62,18 +64,10 @@ async fn no_list_watch_or_export_has_a_record(config: &str) {
     assert_eq!(next_commit(&mut live).await.1, low_change);
 
     let mut resumed = client.watch(.., WatchOptions::after(before)).await.unwrap();
-    let changes = loop {
-        if let Some(WatchEvent::Changes { changes, .. }) = resumed.try_next().await.unwrap() {
-            break changes;
-        }
-    };
+    let changes = next_changes(&mut resumed).await;
     assert_eq!(changes.len(), 1, "{changes:?}");
 
-    assert_eq!(scan(&client, Scan::from(..)).await, [b"low", HIGH_KEY]);
-    assert_eq!(
-        scan(&client, Scan::from(..).reverse()).await,
-        [HIGH_KEY, b"low"]
-    );
+    assert_scans_skip_records(&client).await;
     assert_eq!(success(&api.get("/v1/kv?count=true").await)["count"], 2);
 
     let home = tempfile::tempdir().unwrap();
@@ -106,7 +100,7 @@ async fn raw_export_has_no_long_record() {
 #[tokio::test]
 async fn region_with_only_records_looks_empty() {
     let (mut server, api) = start_with_one_region().await;
-    let client = connect(&server, "").await;
+    let client = connect(&server).await;
 
     // The right half keeps the id.
     let region_id = Wire::connect(&server).await.ctx().region_id;
@@ -117,11 +111,7 @@ async fn region_with_only_records_looks_empty() {
     let first = success(&put_once(api).await);
     api.put(HIGH_PATH, "v").await;
 
-    assert_eq!(scan(&client, Scan::from(..)).await, [b"low", HIGH_KEY]);
-    assert_eq!(
-        scan(&client, Scan::from(..).reverse()).await,
-        [HIGH_KEY, b"low"]
-    );
+    assert_scans_skip_records(&client).await;
 
     assert_eq!(success(&put_once(api).await), first);
     api.outlive(1).await;
@@ -182,11 +172,8 @@ async fn no_record_is_written_beside_a_store_that_would_show_it() {
     success(&put_with_ttl().await);
 
     register_store(&server, TIKV_VERSION).await;
-    let mut wait = Wait::up_to(DOWNGRADE_TIMEOUT);
-
-    while put_with_ttl().await.status != 503 {
-        wait.pause("the downgrade went unnoticed").await;
-    }
+    let status = async || put_with_ttl().await.status;
+    poll_until(DOWNGRADE_TIMEOUT, status, |status| *status == 503).await;
     server.stop().await.unwrap();
 }
 
@@ -210,7 +197,7 @@ async fn range_deletion_of_all_keys_leaves_the_records() {
 #[tokio::test]
 async fn flashback_brings_back_no_record() {
     let (mut server, api) = start_with_one_region().await;
-    let client = connect(&server, "").await;
+    let client = connect(&server).await;
 
     api.put_with_ttl("key", 2).await;
     let version = api.put("key", "lasting").await;
@@ -252,7 +239,7 @@ async fn restore_brings_back_keys_without_their_ttl() {
     success(&target_api.send("DELETE /v1/kv/none", &headers, b"").await);
     assert!(ctl(&target, &format!("restore {backup}")).contains("the checksum matches"));
 
-    let gateway = client::Gateway(connect(&target, "").await);
+    let gateway = client::Gateway(connect(&target).await);
     let ts = gateway.0.timestamp().await.unwrap();
     let snapshot = gateway.snapshot_with_reserved_keys(ts);
     let pairs: Vec<client::Pair> = snapshot.scan(..).try_collect().await.unwrap();

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, Event, EventStream, TikvServer, Wait};
+use test_cluster::{Event, EventStream, poll_until};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
-use super::{Api, assert_fails, ctl, start, timestamp_of};
+use super::{Api, assert_fails, ctl, start, start_cluster, start_with_one_region, timestamp_of};
 use crate::failures::eventually;
 use crate::wire::Wire;
 
@@ -109,9 +109,7 @@ async fn only_a_watch_that_asks_gets_previous_values() {
 
 #[tokio::test]
 async fn watch_resumes_on_another_server_without_a_gap() {
-    let mut cluster = Cluster::start_with_api().await.unwrap();
-    let first = Api(cluster.servers[0].api_address());
-    let second = Api(cluster.servers[1].api_address());
+    let (mut cluster, [first, second, _]) = start_cluster().await;
 
     // A client that reconnects repeats its URL, whose `after` must not count then.
     let parameters = format!("key=k&after={}", first.put("k", "0").await);
@@ -180,10 +178,8 @@ async fn time_below_the_gc_safe_point_is_gone() {
     api.put("k", "").await;
 
     let old_time = "2020-01-01T00:00:00Z";
-    let mut wait = Wait::up_to(TIMEOUT);
-    while api.get(&format!("/v1/kv/k?at={old_time}")).await.status != 410 {
-        wait.pause("the old time is still readable").await;
-    }
+    let read_old = async || api.get(&format!("/v1/kv/k?at={old_time}")).await;
+    poll_until(TIMEOUT, read_old, |response| response.status == 410).await;
 
     for path in ["/v1/kv/k?at", "/v1/kv?at", "/v1/watch?after"] {
         let response = api.get(&format!("{path}={old_time}")).await;
@@ -229,13 +225,7 @@ async fn watchers_that_do_not_read_share_a_value_and_delay_no_other() {
 
 #[tokio::test]
 async fn lock_stalls_only_the_watches_of_its_key_until_it_is_aborted() {
-    let server = TikvServer::builder()
-        .with_api()
-        .one_region()
-        .start()
-        .await
-        .unwrap();
-    let api = Api(server.api_address());
+    let (server, api) = start_with_one_region().await;
 
     let mut locked = open(api, "prefix=a/", None).await;
     let mut beside = open(api, "prefix=b/", None).await;

@@ -5,16 +5,18 @@ use std::fs;
 use grpcio::RpcStatusCode;
 use kvproto::brpb::{FileType, Metadata};
 use kvproto::import_sstpb::{ApplyRequest, ImportSstClient};
-use kvproto::kvrpcpb::{FlushRequest, MvccGetByKeyRequest};
-use kvproto::pdpb::{GetMembersRequest, UpdateGCSafePointRequest};
+use kvproto::kvrpcpb::FlushRequest;
+use kvproto::pdpb::UpdateGCSafePointRequest;
 use protobuf::Message as _;
 use test_cluster::{TikvServer, until};
+use test_tools::requests::put;
 
-use super::{Source, pairs_at, run};
+use super::{Source, is_collected, pairs_at, run};
 use crate::bulk::store::files_below;
-use crate::change_feed::protocol::commit_lock;
-use crate::change_feed::{commit, connect};
-use crate::wire::{Wire, channel, pd_client, put};
+use crate::change_feed::protocol::{Store, commit_lock, mvcc_info};
+use crate::change_feed::{connect, request_header};
+use crate::servers::start_one_region;
+use crate::wire::{Wire, channel, pd_client};
 
 /// Records a put, a deletion and a long value, each in a flush of its own. Returns a request for
 /// each piece, the newest first.
@@ -23,8 +25,7 @@ async fn record(source: &Source) -> Vec<ApplyRequest> {
 
     let long = "l".repeat(1000);
     for pair in [("deleted", "v"), ("deleted", ""), ("kept", long.as_str())] {
-        let commit_ts = commit(&source.client, &[pair]).await;
-        source.until_restorable(commit_ts).await;
+        source.commit_logged(&[pair]).await;
     }
     stop_and_list_pieces(source)
 }
@@ -74,12 +75,9 @@ async fn apply(target: &TikvServer, mut request: ApplyRequest) -> grpcio::Result
 
 async fn advance_gc(target: &TikvServer, safe_point: u64) {
     let pd = pd_client(target);
-    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
 
     let mut request = UpdateGCSafePointRequest::default();
-    request
-        .mut_header()
-        .set_cluster_id(members.get_header().cluster_id);
+    request.set_header(request_header(&pd));
     request.set_safe_point(safe_point);
     assert_eq!(
         pd.update_gc_safe_point(&request).unwrap().new_safe_point,
@@ -93,23 +91,16 @@ async fn pieces_apply_in_any_order_and_twice_while_gc_is_switched_off() {
     let requests = record(&source).await;
 
     let config = "[gc]\npoll-interval = '100ms'\nenable-compaction-filter = false";
-    let target = TikvServer::builder()
-        .one_region()
-        .config(config)
-        .start()
-        .await
-        .unwrap();
-    let client = connect(&target).await;
-    let wire = Wire::connect(&target).await;
+    let Store {
+        server: target,
+        client,
+        wire,
+    } = Store::start(config).await;
 
     let set_ratio = |ratio: &str| {
         run(&target, &format!("config set gc.ratio-threshold={ratio}")).unwrap();
     };
-    let records_of_deleted = async || {
-        let mut request = MvccGetByKeyRequest::default();
-        request.set_key(b"deleted".to_vec());
-        wire.call(request).await.get_info().get_writes().len()
-    };
+    let records_of_deleted = async || mvcc_info(&wire, "deleted").await.writes.len();
 
     // All entries are below the safe point. GC would remove the deletion before the put arrives.
     set_ratio("-1");
@@ -118,25 +109,17 @@ async fn pieces_apply_in_any_order_and_twice_while_gc_is_switched_off() {
 
         let safe_point = client.timestamp().await.unwrap();
         advance_gc(&target, safe_point.into_inner()).await;
-        let is_known = async || {
-            client
-                .snapshot_at(safe_point.prev())
-                .await
-                .unwrap()
-                .get("k")
-                .await
-                .is_err()
-        };
+        let is_known = async || is_collected(&client, safe_point.prev()).await;
         until("the store knows the safe point", is_known).await;
     }
     assert_eq!(records_of_deleted().await, 2);
 
     set_ratio("1.1");
-    let is_collected = async || {
+    let has_gc_run = async || {
         advance_gc(&target, client.timestamp().await.unwrap().into_inner()).await;
         records_of_deleted().await == 0
     };
-    until("GC runs again", is_collected).await;
+    until("GC runs again", has_gc_run).await;
 
     let restored = pairs_at(&client, client.timestamp().await.unwrap()).await;
     assert_eq!(restored, pairs_at(&source.client, source.now().await).await);
@@ -146,7 +129,7 @@ async fn pieces_apply_in_any_order_and_twice_while_gc_is_switched_off() {
 async fn piece_that_differs_from_its_description_is_an_error() {
     let source = Source::start("").await;
     let request = record(&source).await.pop().unwrap();
-    let mut target = TikvServer::builder().one_region().start().await.unwrap();
+    let mut target = start_one_region("").await;
 
     let changes: [fn(&mut ApplyRequest); 7] = [
         |request| request.mut_meta().range_length -= 1,
@@ -181,29 +164,27 @@ async fn piece_that_differs_from_its_description_is_an_error() {
 
 #[tokio::test]
 async fn value_that_a_pipelined_transaction_has_rewritten_survives_the_deletes() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
     let long = "l".repeat(1000);
     for (generation, value) in (1..).zip([&long, "short", &long]) {
         let mut request = FlushRequest::default();
-        request.mut_mutations().push(put(b"k", value.as_bytes()));
+        request.mut_mutations().push(put("k", value));
         request.set_primary_key(b"k".to_vec());
         request.set_start_ts(start_ts);
         request.set_min_commit_ts(start_ts + 1);
         request.set_generation(generation);
         request.set_lock_ttl(600_000);
-        assert_eq!(wire.call(request).await.get_errors(), []);
+        assert_eq!(source.wire.call(request).await.get_errors(), []);
     }
-    commit_lock(&wire, "k", start_ts, source.now().await.into_inner()).await;
+    commit_lock(&source.wire, "k", start_ts, source.ts().await).await;
 
     // BR applies the deletes last.
     let mut requests = stop_and_list_pieces(&source);
     requests.sort_by_key(|request| request.get_meta().is_delete);
 
-    let target = TikvServer::builder().one_region().start().await.unwrap();
+    let target = start_one_region("").await;
     for request in requests {
         apply(&target, request).await.unwrap();
     }

@@ -2,16 +2,16 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
+use client::TimeStamp;
 use tempfile::TempDir;
-use test_cluster::{TikvServer, binaries, until};
+use test_cluster::TikvServer;
 
-use super::{Source, has_extension, run};
-use crate::bulk::store::files_below;
-use crate::catch_up::metric;
+use super::{Source, run};
+use crate::bulk::store::files_with_extension;
 use crate::change_feed::{API_V2, commit};
-use crate::failures::{ctl, eventually, text};
+use crate::failures::eventually;
+use crate::operations::site::{ctl_command, output_of};
 
 /// Returns the directories of the bases, the oldest first.
 fn bases(source: &Source) -> Vec<PathBuf> {
@@ -24,44 +24,36 @@ fn bases(source: &Source) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn last_flush_that_vanishes_with_its_head_is_noticed() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
-    let first = commit(&source.client, &[("first", "v")]).await;
-    source.until_restorable(first).await;
+    let source = Source::logging().await;
+    source.commit_logged(&[("first", "v")]).await;
 
-    let objects = || files_below(&source.directory().join("v1"));
-    let earlier = objects();
-    let head = earlier.iter().find(|path| has_extension(path, "head"));
-    let head = head.unwrap();
+    let earlier = source.objects("meta");
+    let head = &source.objects("head")[0];
     let earlier_head = fs::read(head).unwrap();
 
-    let second = commit(&source.client, &[("second", "v")]).await;
-    source.until_restorable(second).await;
+    let second = source.commit_logged(&[("second", "v")]).await;
     source.run("log stop");
 
-    let mut lost = objects();
-    lost.retain(|path| !earlier.contains(path) && has_extension(path, "meta"));
+    let mut lost = source.objects("meta");
+    lost.retain(|path| !earlier.contains(path));
     assert_eq!(lost.len(), 1);
     fs::remove_file(&lost[0]).unwrap();
     fs::write(head, earlier_head).unwrap();
 
     let target = TikvServer::start().await.unwrap();
-    let restore = format!("restore {} --to-time {second}", source.destination);
-    let error = run(&target, &restore).unwrap_err();
+    let error = source.restore_into(&target, second).unwrap_err();
     assert!(error.contains("flush 2 of store"), "{error}");
 
     // Now nothing is left of the chain.
     for directory in ["v1/chains", "v1/backupmeta"] {
         fs::remove_dir_all(source.directory().join(directory)).unwrap();
     }
-    let error = source.fail("log verify DEST");
-    assert!(error.contains("flush 1 of store"), "{error}");
+    source.fails_with("log verify DEST", "flush 1 of store");
 }
 
 #[tokio::test]
 async fn empty_head_is_reported_with_advice_that_works() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
     commit(&source.client, &[("k", "v")]).await;
     source.run("log stop");
 
@@ -76,20 +68,15 @@ async fn empty_head_is_reported_with_advice_that_works() {
 
 #[tokio::test]
 async fn flush_waits_while_the_destination_is_a_bare_mount_point() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
     let mounted = source.home.path().join("mounted");
     fs::rename(source.directory(), &mounted).unwrap();
     fs::create_dir_all(source.directory()).unwrap();
-    assert!(source.fail("log status").contains("log.json is missing"));
+    source.fails_with("log status", "log.json is missing");
 
     let written = commit(&source.client, &[("k", "v")]).await;
-    let failures = ["tikv_log_backup_flush_failures_total ", "tikv_log_backup"];
-    until("a failed flush", async || {
-        metric(&source.server, failures).await > 0
-    })
-    .await;
+    source.until_failed_flush().await;
 
     fs::rename(source.directory(), source.home.path().join("bare")).unwrap();
     fs::rename(&mounted, source.directory()).unwrap();
@@ -100,8 +87,7 @@ async fn flush_waits_while_the_destination_is_a_bare_mount_point() {
 
 #[tokio::test]
 async fn checkpoint_is_not_written_to_a_bare_mount_point() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
     fs::rename(source.directory(), source.home.path().join("mounted")).unwrap();
     fs::create_dir_all(source.directory()).unwrap();
@@ -111,19 +97,15 @@ async fn checkpoint_is_not_written_to_a_bare_mount_point() {
     })
     .await;
 
-    let stopped = source.run("log stop");
-    assert!(stopped.contains("the log lacks the changes"), "{stopped}");
+    source.prints("log stop", "the log lacks the changes");
 }
 
 #[test_case::test_case("meta")]
 #[test_case::test_case("log")]
 #[tokio::test]
 async fn lost_object_shows_in_the_status_and_costs_no_time_after_the_next_base(extension: &str) {
-    let source = Source::start("").await;
-    source.run("log start DEST");
-    source
-        .until_restorable(commit(&source.client, &[("old", "v")]).await)
-        .await;
+    let source = Source::logging().await;
+    source.commit_logged(&[("old", "v")]).await;
 
     fs::remove_file(&source.objects(extension)[0]).unwrap();
     eventually("the loss is a problem", || {
@@ -131,7 +113,7 @@ async fn lost_object_shows_in_the_status_and_costs_no_time_after_the_next_base(e
     })
     .await;
 
-    assert!(source.run("log start DEST").contains("warning"));
+    source.prints("log start DEST", "warning");
     assert_eq!(source.restored("latest").await.len(), 1);
 
     source.run("log truncate DEST --until now");
@@ -144,13 +126,10 @@ async fn lost_object_shows_in_the_status_and_costs_no_time_after_the_next_base(e
 
 #[tokio::test]
 async fn lost_first_flush_after_a_restart_costs_no_earlier_time() {
-    let mut source = Source::start("").await;
-    source.run("log start DEST");
-    let before = commit(&source.client, &[("before", "v")]).await;
-    source.until_restorable(before).await;
+    let mut source = Source::logging().await;
+    let before = source.commit_logged(&[("before", "v")]).await;
 
-    source.server.stop().await.unwrap();
-    source.server.restart().await.unwrap();
+    source.restart().await;
     commit(&source.client, &[("after", "v")]).await;
     source.run("log stop");
 
@@ -161,10 +140,8 @@ async fn lost_first_flush_after_a_restart_costs_no_earlier_time() {
 
 #[tokio::test]
 async fn lost_checkpoint_costs_only_the_times_since_the_last_flush() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
-    let before = commit(&source.client, &[("before", "v")]).await;
-    source.until_restorable(before).await;
+    let source = Source::logging().await;
+    let before = source.commit_logged(&[("before", "v")]).await;
 
     commit(&source.client, &[("after", "v")]).await;
     source.run("log stop");
@@ -172,22 +149,27 @@ async fn lost_checkpoint_costs_only_the_times_since_the_last_flush() {
     fs::remove_dir_all(source.directory().join("v1/global_checkpoint")).unwrap();
     assert_eq!(source.assert_restores(before).await.len(), 1);
 
-    let error = source.fail("log verify DEST");
-    assert!(error.contains("checkpoints are lost"), "{error}");
+    source.fails_with("log verify DEST", "checkpoints are lost");
 }
 
-#[tokio::test]
-async fn earlier_base_stands_in_for_a_damaged_one_and_is_not_truncated() {
+/// Returns a stopped log with a commit after each base, and a time after both.
+async fn log_with_two_bases() -> (Source, TimeStamp) {
     let source = Source::start("").await;
     for key in ["1", "2"] {
         source.run("log start DEST");
         commit(&source.client, &[(key, "v")]).await;
     }
+
     let end = source.now().await;
     source.run("log stop");
+    (source, end)
+}
 
-    let mut files = files_below(&bases(&source)[1]);
-    files.retain(|path| has_extension(path, "sst"));
+#[tokio::test]
+async fn earlier_base_stands_in_for_a_damaged_one_and_is_not_truncated() {
+    let (source, end) = log_with_two_bases().await;
+
+    let files = files_with_extension(&bases(&source)[1], "sst");
     fs::remove_file(&files[0]).unwrap();
 
     source.fail(&format!("log truncate DEST --until {end}"));
@@ -196,13 +178,7 @@ async fn earlier_base_stands_in_for_a_damaged_one_and_is_not_truncated() {
 
 #[tokio::test]
 async fn truncation_drops_a_base_that_is_missing() {
-    let source = Source::start("").await;
-    for key in ["1", "2"] {
-        source.run("log start DEST");
-        commit(&source.client, &[(key, "v")]).await;
-    }
-    let end = source.now().await;
-    source.run("log stop");
+    let (source, end) = log_with_two_bases().await;
 
     fs::remove_dir_all(&bases(&source)[0]).unwrap();
     source.fail("log verify DEST");
@@ -215,36 +191,28 @@ async fn truncation_drops_a_base_that_is_missing() {
 #[tokio::test]
 async fn log_without_a_base_is_a_problem_of_the_cluster() {
     let source = Source::start("").await;
-    let status = || text(&ctl(&source.server.pd_endpoints(), "status"));
 
     // The base fails, because a file has the name of its directory.
     fs::create_dir(source.directory()).unwrap();
     fs::write(source.directory().join("base"), "").unwrap();
     source.fail("log start DEST");
-    assert!(status().contains("cannot restore the present"));
+    assert!(source.status().contains("cannot restore the present"));
 
     fs::remove_file(source.directory().join("base")).unwrap();
     source.run("log start DEST");
-    assert!(!status().contains("cannot restore the present"));
+    assert!(!source.status().contains("cannot restore the present"));
 }
 
 #[tokio::test]
 async fn relative_destination_is_that_of_the_command() {
     let source = Source::start("").await;
 
-    let output = Command::new(binaries::tikv_ctl().unwrap())
-        .args(["--pd", &source.server.pd_endpoints().join(",")])
-        .args(["log", "start", "log"])
-        .current_dir(source.home.path())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    let mut start = ctl_command(&source.server.pd_endpoints()[0], "log start log");
+    output_of(start.current_dir(&source.home));
 
-    let written = commit(&source.client, &[("k", "v")]).await;
-    source.until_restorable(written).await;
+    source.commit_logged(&[("k", "v")]).await;
 
-    let error = source.fail("restore DEST");
-    assert!(error.contains("holds a log backup"), "{error}");
+    source.fails_with("restore DEST", "holds a log backup");
 }
 
 #[tokio::test]

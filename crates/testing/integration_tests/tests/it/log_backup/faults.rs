@@ -3,14 +3,14 @@
 use std::sync::mpsc;
 
 use client::TimeStamp;
-use kvproto::pdpb::{GetMembersRequest, PdClient, UpdateServiceGCSafePointRequest};
+use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
 use test_cluster::{TikvServer, until};
 use test_tools::object_server::{ObjectServer, Response};
 
-use super::{Source, run};
+use super::{Source, is_collected, run};
 use crate::catch_up::metric;
-use crate::change_feed::commit;
-use crate::failures::{ctl, eventually, text};
+use crate::change_feed::{commit, request_header};
+use crate::failures::eventually;
 
 pub(super) async fn start_on(storage: &ObjectServer, config: &str) -> Source {
     let mut source = Source::start(config).await;
@@ -34,11 +34,7 @@ async fn failed_upload_is_repeated_and_the_checkpoint_waits_for_it() {
     });
     let first = commit(&source.client, &[("first", "v")]).await;
 
-    let failures = ["tikv_log_backup_flush_failures_total ", "tikv_log_backup"];
-    until("a failed flush", async || {
-        metric(&source.server, failures).await > 0
-    })
-    .await;
+    source.until_failed_flush().await;
     let second = commit(&source.client, &[("second", "v")]).await;
     assert!(source.checkpoint() < first);
 
@@ -112,42 +108,26 @@ async fn gc_waits_for_a_paused_log_and_not_for_a_stopped_one() {
     let second = commit(client, &[("k", "2")]).await;
     let paused_at = source.checkpoint();
 
-    let status = || text(&ctl(&source.server.pd_endpoints(), "status"));
+    let status = source.status();
     assert!(
-        status().contains("the log backup tikv_ctl is paused"),
-        "{}",
-        status()
+        status.contains("the log backup tikv_ctl is paused"),
+        "{status}"
     );
 
     // GC goes as far as it may.
-    let is_collected = async |ts| {
-        client
-            .snapshot_at(ts)
-            .await
-            .unwrap()
-            .get("k")
-            .await
-            .is_err()
-    };
-    until("GC", async || {
-        is_collected(TimeStamp::compose(paused_at.physical() - 5_000, 0)).await
-    })
-    .await;
+    let before_pause = TimeStamp::compose(paused_at.physical() - 5_000, 0);
+    until("GC", async || is_collected(client, before_pause).await).await;
     until("the life time has passed", async || {
         source.now().await.physical() > second.physical() + 22_000
     })
     .await;
-    assert!(!is_collected(paused_at).await);
+    assert!(!is_collected(client, paused_at).await);
 
     source.run("log resume");
     source.until_restorable(second).await;
 
     let target = TikvServer::start().await.unwrap();
-    run(
-        &target,
-        &format!("restore {} --to-time {first}", source.destination),
-    )
-    .unwrap();
+    source.restore_into(&target, first).unwrap();
     assert_eq!(run(&target, "txn get k").unwrap(), "1\n");
 
     assert_ne!(source.barriers().await, [""; 0]);
@@ -160,20 +140,17 @@ async fn gc_waits_for_a_paused_log_and_not_for_a_stopped_one() {
 
 #[tokio::test]
 async fn stop_releases_the_barriers_of_a_store_that_is_down() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
     let pd = PdClient::new(source.pd_channel());
-    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
+    let header = request_header(&pd);
     let ids = ["backup-stream-tikv_ctl-99", "tikv_ctl-99-pause-guard"];
 
     for id in ids {
         let mut request = UpdateServiceGCSafePointRequest::default();
-        request
-            .mut_header()
-            .set_cluster_id(members.get_header().cluster_id);
+        request.set_header(header.clone());
         request.set_service_id(id.into());
-        request.set_safe_point(source.now().await.into_inner());
+        request.set_safe_point(source.ts().await);
         request.set_TTL(3600);
         pd.update_service_gc_safe_point(&request).unwrap();
     }
@@ -185,7 +162,7 @@ async fn stop_releases_the_barriers_of_a_store_that_is_down() {
             .count()
     };
 
-    source.until_restorable(source.now().await).await;
+    source.log_present().await;
     assert_eq!(left().await, ids.len());
 
     source.run("log stop");
@@ -201,20 +178,12 @@ async fn log_that_gc_has_passed_cannot_be_resumed() {
     let missed = commit(&source.client, &[("k", "1")]).await;
 
     // As if they had expired. A store may set its own once more before it notices the pause.
-    let is_collected = async || {
+    let has_gc_passed = async || {
         source.delete_barriers(|_| true).await;
-        source
-            .client
-            .snapshot_at(missed)
-            .await
-            .unwrap()
-            .get("k")
-            .await
-            .is_err()
+        is_collected(&source.client, missed).await
     };
-    until("GC", is_collected).await;
+    until("GC", has_gc_passed).await;
 
-    let error = source.fail("log resume");
-    assert!(error.contains("GC"), "{error}");
+    source.fails_with("log resume", "GC");
     assert!(source.window_ends()[0] < missed);
 }

@@ -1,24 +1,24 @@
 //! A cluster that goes back, is cloned or is recovered, and a log that differs from its source.
 
 use std::fs;
+use std::process::Command;
 
-use client::{Error, WatchOptions};
-use kvproto::kvrpcpb::CommitRequest;
+use client::WatchOptions;
 use log_format::{decode_metadata, encode_metadata};
 use test_cluster::TikvServer;
+use test_tools::requests;
 
 use super::{FREQUENT_FLUSHES, Source, run};
 use crate::change_feed::commit;
-use crate::change_feed::protocol::commit_lock;
-use crate::change_feed::watch::lines_until;
+use crate::change_feed::protocol::{commit_lock, lock_key};
+use crate::change_feed::watch::{assert_reset, lines_until, open_watch};
 use crate::failures::eventually;
+use crate::operations::site::output_of;
 use crate::upgrade::Installation;
-use crate::wire::Wire;
 
 #[tokio::test]
 async fn return_to_a_copy_ends_the_log_and_resets_the_watches() {
-    let mut source = Source::start("").await;
-    source.run("log start DEST");
+    let mut source = Source::logging().await;
     let shared = commit(&source.client, &[("k", "shared")]).await;
 
     source.server.stop().await.unwrap();
@@ -43,8 +43,7 @@ async fn return_to_a_copy_ends_the_log_and_resets_the_watches() {
     let new = commit(&client, &[("l", "new")]).await;
 
     for mut watch in [running, watch_after(abandoned).await] {
-        let result = lines_until(&mut watch, new).await;
-        assert!(matches!(result, Err(Error::Reset { .. })), "{result:?}");
+        assert_reset(lines_until(&mut watch, new).await);
     }
     assert_eq!(
         lines_until(&mut watch_after(shared).await, new)
@@ -53,21 +52,19 @@ async fn return_to_a_copy_ends_the_log_and_resets_the_watches() {
         ["l=new"]
     );
 
-    assert!(
-        source
-            .fail(&format!("txn get k --at {abandoned}"))
-            .contains("abandoned history")
-    );
-    assert!(source.fail("txn get k --at 300").contains("needs its unit"));
+    source.fails_with(&format!("txn get k --at {abandoned}"), "abandoned history");
+    source.fails_with("txn get k --at 300", "needs its unit");
 
     eventually("the log is paused", || {
         source.status().contains("another history")
     })
     .await;
-    assert!(source.fail("log resume").contains("another history"));
+    source.fails_with("log resume", "another history");
 
-    let error = source.fail(&format!("undo --prefix k --to-time {abandoned} --yes"));
-    assert!(error.contains("the log has reached only"), "{error}");
+    source.fails_with(
+        &format!("undo --prefix k --to-time {abandoned} --yes"),
+        "the log has reached only",
+    );
     assert_eq!(source.run("txn get k"), "shared\n");
 
     assert_eq!(
@@ -78,13 +75,12 @@ async fn return_to_a_copy_ends_the_log_and_resets_the_watches() {
 
 #[tokio::test]
 async fn clone_writes_nothing_into_the_log_of_its_source() {
-    let mut source = Source::start("").await;
-    source.run("log start DEST");
+    let mut source = Source::logging().await;
 
     source.server.stop().await.unwrap();
     let copy = source.server.copy_home().unwrap();
     source.server.restart().await.unwrap();
-    source.until_restorable(source.now().await).await;
+    source.log_present().await;
 
     // A copy does not start where it reaches its source.
     source.server.stop().await.unwrap();
@@ -98,8 +94,7 @@ async fn clone_writes_nothing_into_the_log_of_its_source() {
     clone.kill().unwrap();
 
     source.server.restart().await.unwrap();
-    let end = commit(&source.client, &[("of-source", "v")]).await;
-    source.until_restorable(end).await;
+    let end = source.commit_logged(&[("of-source", "v")]).await;
     assert_eq!(source.assert_restores(end).await.len(), 1);
 }
 
@@ -130,10 +125,9 @@ async fn log_that_lacks_a_commit_fails_the_comparison_with_its_source() {
     }
 
     let target = TikvServer::start().await.unwrap();
-    let restore = format!("restore {} --to-time latest", source.destination);
     for error in [
         source.fail("log verify DEST"),
-        run(&target, &restore).unwrap_err(),
+        source.restore_into(&target, "latest").unwrap_err(),
     ] {
         assert!(error.contains("differs from its source"), "{error}");
     }
@@ -148,28 +142,17 @@ async fn log_and_watch_of_the_last_release_continue() {
     let builder = TikvServer::builder().installed(installation.program());
     let mut source = Source::start_as(builder, "").await;
 
-    let mut start = std::process::Command::new(released.with_file_name("tikv-ctl"));
-    start.args([
-        "--pd",
-        &source.server.pd_endpoints()[0],
-        "log",
-        "start",
-        &source.destination,
-    ]);
-    assert!(start.output().unwrap().status.success());
+    let mut start = Command::new(released.with_file_name("tikv-ctl"));
+    start.args(["--pd", &source.server.pd_endpoints()[0]]);
+    output_of(start.args(["log", "start", &source.destination]));
 
     let old = commit(&source.client, &[("a", "old"), ("k", "old")]).await;
-    let mut watch = source
-        .client
-        .watch("k".., WatchOptions::after(old.prev()))
-        .await
-        .unwrap();
+    let mut watch = open_watch(&source.client, "k".., WatchOptions::after(old.prev())).await;
     assert_eq!(lines_until(&mut watch, old).await.unwrap(), ["k=old"]);
     source.until_restorable(old).await;
 
     installation.upgrade();
-    source.server.stop().await.unwrap();
-    source.server.restart().await.unwrap();
+    source.restart().await;
 
     source.run("unsafe-destroy-range a b --yes");
     let new = commit(&source.client, &[("k", "new")]).await;
@@ -185,56 +168,47 @@ async fn log_and_watch_of_the_last_release_continue() {
 #[tokio::test]
 async fn secondary_key_from_a_slow_clock_is_restored(is_paused: bool) {
     let mut source = Source::start("digest-interval = '1s'\n").await;
-    let wire = Wire::connect(&source.server).await;
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
     commit(&source.client, &[("base", "v")]).await;
-    wire.prewrite(b"primary", &[b"primary"], start_ts, 60_000)
-        .await;
-    commit_lock(&wire, "primary", start_ts, start_ts + 1).await;
+    lock_key(&source.wire, "primary", start_ts, 60_000).await;
+    commit_lock(&source.wire, "primary", start_ts, start_ts + 1).await;
     source.run("log start DEST");
 
     // A store learns of a pause only with its next poll.
     if is_paused {
         source.run("log pause");
-        source.server.stop().await.unwrap();
-        source.server.restart().await.unwrap();
+        source.restart().await;
         commit(&source.client, &[("base", "again")]).await;
     }
 
+    let wire = &source.wire;
     wire.prewrite(b"primary", &[b"slow"], start_ts, 60_000)
         .await;
-    commit_lock(&wire, "slow", start_ts, start_ts + 1).await;
+    commit_lock(&source.wire, "slow", start_ts, start_ts + 1).await;
     if is_paused {
         source.run("log resume");
     }
 
-    let end = source.now().await;
-    source.until_restorable(end).await;
+    let end = source.log_present().await;
     assert_eq!(source.assert_restores(end).await.len(), 3);
 }
 
 #[tokio::test]
 async fn commit_below_the_checkpoint_of_a_paused_log_needs_a_new_timestamp() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
     source.run("log start DEST");
     source.run("log pause");
-    wire.prewrite(b"slow", &[b"slow"], start_ts, 3_600_000)
-        .await;
+    lock_key(&source.wire, "slow", start_ts, 3_600_000).await;
 
-    let mut request = CommitRequest::default();
-    request.mut_keys().push(b"slow".to_vec());
-    request.set_start_version(start_ts);
-    request.set_commit_version(start_ts + 1);
-
-    let response = wire.call(request).await;
+    let request = requests::commit(["slow"], start_ts, start_ts + 1);
+    let response = source.wire.call(request).await;
     assert!(response.get_error().has_commit_ts_expired(), "{response:?}");
 
     let commit_ts = source.now().await;
-    commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
+    commit_lock(&source.wire, "slow", start_ts, commit_ts.into_inner()).await;
 
     source.run("log resume");
     source.until_restorable(commit_ts).await;

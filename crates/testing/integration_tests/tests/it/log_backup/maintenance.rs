@@ -5,28 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::{TimeStamp, WatchOptions};
-use kvproto::kvrpcpb::{PrewriteRequest, ResolveLockRequest};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
-use test_cluster::TikvServer;
 use test_tools::object_server::{ObjectServer, Response};
+use test_tools::requests::{self, put};
 
 use super::Source;
 use super::faults::start_on;
 use crate::bulk::store::files_below;
-use crate::change_feed::watch::lines_until;
-use crate::change_feed::{commit, connect};
+use crate::change_feed::commit;
+use crate::change_feed::protocol::lock_key;
+use crate::change_feed::watch::{lines_until, open_watch};
 use crate::failures::eventually;
-use crate::wire::{Wire, channel, put};
+use crate::wire::channel;
 
 #[tokio::test]
 async fn cluster_takes_bases_and_deletes_what_the_retention_has_passed() {
     let source = Source::start("").await;
     commit(&source.client, &[("first", "v")]).await;
-    assert!(
-        source
-            .run("log start DEST --retention 5s")
-            .contains("base interval 5s")
-    );
+    source.prints("log start DEST --retention 5s", "base interval 5s");
 
     let of_first_base = files_below(&source.directory().join("base"));
     commit(&source.client, &[("second", "v")]).await;
@@ -73,9 +69,7 @@ async fn credentials_that_may_only_read_do_not_reach_the_stores() {
     let error = source.fail(&format!("log start {as_reader}"));
     assert!(!error.contains("replaced"), "{error}");
 
-    source
-        .until_restorable(commit(&source.client, &[("k", "v")]).await)
-        .await;
+    source.commit_logged(&[("k", "v")]).await;
 }
 
 #[tokio::test]
@@ -87,13 +81,12 @@ async fn base_needs_no_right_to_delete() {
 
     let source = start_on(&storage, "").await;
     source.run("log start DEST");
-    assert!(source.run("log verify DEST").contains("2 bases"));
+    source.prints("log verify DEST", "2 bases");
 }
 
 #[tokio::test]
 async fn restores_to_two_times_do_not_both_succeed() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
     let first = commit(&source.client, &[("a", "v")]).await;
     let second = commit(&source.client, &[("b", "v")]).await;
     source.run("log stop");
@@ -137,9 +130,7 @@ async fn base_that_began_first_and_ended_last_loses_no_commit_to_a_truncation() 
     let slow = source.spawn("log start DEST");
     eventually("the slow base is stuck", || is_stuck.load(Ordering::SeqCst)).await;
 
-    source
-        .until_restorable(commit(&source.client, &[("between", "v")]).await)
-        .await;
+    source.commit_logged(&[("between", "v")]).await;
     source.run("log start DEST");
     let between_ends = source.now().await;
 
@@ -159,22 +150,18 @@ async fn first_starts_beside_each_other_share_one_task() {
     for start in [(); 4].map(|()| source.spawn("log start DEST")) {
         start.await.unwrap().unwrap();
     }
-    assert!(source.run("log verify DEST").contains("4 bases"));
+    source.prints("log verify DEST", "4 bases");
 }
 
 /// Returns when the last of their locks expires.
-async fn abandon_transactions(server: &TikvServer, count: usize) -> TimeStamp {
+async fn abandon_transactions(source: &Source, count: usize) -> TimeStamp {
     const TTL_MS: u64 = 3000;
 
-    let client = connect(server).await;
-    let wire = Wire::connect(server).await;
-
     for number in 0..count {
-        let key = format!("abandoned/{number}").into_bytes();
-        let start_ts = client.timestamp().await.unwrap().into_inner();
-        wire.prewrite(&key, &[&key], start_ts, TTL_MS).await;
+        let key = format!("abandoned/{number}");
+        lock_key(&source.wire, &key, source.ts().await, TTL_MS).await;
     }
-    TimeStamp::compose(client.timestamp().await.unwrap().physical() + TTL_MS, 0)
+    TimeStamp::compose(source.now().await.physical() + TTL_MS, 0)
 }
 
 #[tokio::test]
@@ -183,7 +170,7 @@ async fn log_passes_a_thousand_abandoned_transactions() {
     source.run("config set log-backup.max-flush-interval=10s");
     source.run("log start DEST");
 
-    let expiry = abandon_transactions(&source.server, 1000).await;
+    let expiry = abandon_transactions(&source, 1000).await;
     eventually("the checkpoint passes them", || {
         source.checkpoint() > expiry
     })
@@ -196,13 +183,9 @@ async fn log_passes_a_thousand_abandoned_transactions() {
 #[tokio::test]
 async fn watch_passes_a_thousand_abandoned_transactions() {
     let source = Source::start("").await;
-    let mut watch = source
-        .client
-        .watch("a".., WatchOptions::now())
-        .await
-        .unwrap();
+    let mut watch = open_watch(&source.client, "a".., WatchOptions::now()).await;
 
-    abandon_transactions(&source.server, 1000).await;
+    abandon_transactions(&source, 1000).await;
     let end = commit(&source.client, &[("k", "v")]).await;
 
     let limit = test_tools::tier::time_limit(std::time::Duration::from_secs(60));
@@ -216,19 +199,16 @@ async fn transaction_beyond_the_memory_quota_is_not_logged_over_and_over() {
     const BATCH_KEYS: usize = 500;
 
     let source = Source::start("[cdc]\nsink-memory-quota = '8MiB'\n").await;
-    let wire = Wire::connect(&source.server).await;
     source.run("log start DEST");
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
     for batch in 0..BATCHES {
-        let mutation_of = |number| put(format!("{batch}/{number}").as_bytes(), &[b'v'; 300]);
+        let mutation_of = |number| put(format!("{batch}/{number}"), [b'v'; 300]);
 
-        let mut request = PrewriteRequest::default();
-        request.set_mutations((0..BATCH_KEYS).map(mutation_of).collect());
+        let mut request = requests::prewrite((0..BATCH_KEYS).map(mutation_of), start_ts);
         request.set_primary_lock("0/0".into());
-        request.set_start_version(start_ts);
         request.set_lock_ttl(600_000);
-        assert_eq!(wire.call(request).await.get_errors(), []);
+        assert_eq!(source.wire.call(request).await.get_errors(), []);
     }
 
     // A flush without new entries writes no object.
@@ -249,10 +229,8 @@ async fn transaction_beyond_the_memory_quota_is_not_logged_over_and_over() {
     .await;
 
     let end = source.now().await;
-    let mut commit = ResolveLockRequest::default();
-    commit.set_start_version(start_ts);
-    commit.set_commit_version(end.into_inner());
-    assert!(!wire.call(commit).await.has_error());
+    let commit = requests::resolve_lock(start_ts, end.into_inner());
+    assert!(!source.wire.call(commit).await.has_error());
 
     source.until_restorable(end).await;
     assert_eq!(

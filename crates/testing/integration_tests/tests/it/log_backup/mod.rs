@@ -11,19 +11,21 @@ mod slow_commits;
 mod undo;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
+use std::path::PathBuf;
 
 use client::{Client, KeySpan, TimeStamp};
 use futures::TryStreamExt as _;
 use grpcio::Channel;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{ServerBuilder, TikvServer, get, last_document, request};
+use test_cluster::{ServerBuilder, TikvServer, last_document, pd_api, request, until};
 
-use crate::bulk::store::files_below;
-use crate::change_feed::{connect, text_of};
+use crate::bulk::store::files_with_extension;
+use crate::catch_up::metric;
+use crate::change_feed::{commit, connect, text_of};
 use crate::failures::{ctl, eventually, text};
-use crate::wire;
+use crate::wire::{Wire, channel};
 
 const FREQUENT_FLUSHES: &str = "[log-backup]\nmax-flush-interval = '1s'\n";
 
@@ -33,6 +35,7 @@ type Pairs = BTreeMap<String, String>;
 struct Source {
     server: TikvServer,
     client: Client,
+    wire: Wire,
     destination: String,
     home: TempDir,
 }
@@ -41,6 +44,13 @@ impl Source {
     /// `config` continues the section `log-backup`.
     async fn start(config: &str) -> Source {
         Source::start_as(TikvServer::builder(), config).await
+    }
+
+    /// Starts a server and its log.
+    async fn logging() -> Source {
+        let source = Source::start("").await;
+        source.run("log start DEST");
+        source
     }
 
     async fn start_as(builder: ServerBuilder, config: &str) -> Source {
@@ -55,6 +65,7 @@ impl Source {
 
         Source {
             client: connect(&server).await,
+            wire: Wire::connect(&server).await,
             destination: home.path().join("log").display().to_string(),
             server,
             home,
@@ -66,11 +77,36 @@ impl Source {
     }
 
     fn pd_channel(&self) -> Channel {
-        wire::channel(&self.server.pd_endpoints()[0])
+        channel(&self.server.pd_endpoints()[0])
     }
 
     async fn now(&self) -> TimeStamp {
         self.client.timestamp().await.unwrap()
+    }
+
+    /// Returns a new timestamp for a hand-built request.
+    async fn ts(&self) -> u64 {
+        self.now().await.into_inner()
+    }
+
+    /// Stops the server and starts it again.
+    async fn restart(&mut self) {
+        self.server.stop().await.unwrap();
+        self.server.restart().await.unwrap();
+    }
+
+    /// Commits pairs, and waits until the log has them.
+    async fn commit_logged(&self, pairs: &[(&str, &str)]) -> TimeStamp {
+        let commit_ts = commit(&self.client, pairs).await;
+        self.until_restorable(commit_ts).await;
+        commit_ts
+    }
+
+    /// Waits until the log has the present time, and returns that.
+    async fn log_present(&self) -> TimeStamp {
+        let now = self.now().await;
+        self.until_restorable(now).await;
+        now
     }
 
     fn run(&self, words: &str) -> String {
@@ -79,6 +115,20 @@ impl Source {
 
     fn fail(&self, words: &str) -> String {
         run(&self.server, &words.replace("DEST", &self.destination)).unwrap_err()
+    }
+
+    /// Asserts that a command succeeds, and prints `expected`.
+    #[track_caller]
+    fn prints(&self, words: &str, expected: &str) {
+        let output = self.run(words);
+        assert!(output.contains(expected), "{words}: {output}");
+    }
+
+    /// Asserts that a command fails, and names `cause`.
+    #[track_caller]
+    fn fails_with(&self, words: &str, cause: &str) {
+        let error = self.fail(words);
+        assert!(error.contains(cause), "{words}: {error}");
     }
 
     /// Runs a command beside the test.
@@ -99,50 +149,33 @@ impl Source {
 
     /// Returns the objects of the stores with an extension, in the order of their names.
     fn objects(&self, extension: &str) -> Vec<PathBuf> {
-        let mut objects = files_below(&self.directory().join("v1"));
-
-        objects.retain(|path| has_extension(path, extension));
+        let mut objects = files_with_extension(&self.directory().join("v1"), extension);
         objects.sort();
         objects
     }
 
+    /// Returns the result that a command prints in JSON.
+    fn json(&self, words: &str) -> Value {
+        let output = ctl(&self.server.pd_endpoints(), &format!("--json {words}"));
+        last_document(&output.stdout).unwrap_or_else(|| panic!("{}", text(&output)))
+    }
+
     /// Returns the description that `log verify` gives of the log.
     fn verified_log(&self) -> Value {
-        let output = ctl(
-            &self.server.pd_endpoints(),
-            &format!("--json log verify {}", self.destination),
-        );
-
-        last_document(&output.stdout).unwrap_or_else(|| panic!("{}", text(&output)))
+        self.json(&format!("log verify {}", self.destination))
     }
 
     /// Returns the ends of the restorable windows.
     fn window_ends(&self) -> Vec<TimeStamp> {
         let log = self.verified_log();
 
-        let end_of =
-            |window: &Value| TimeStamp::new(window["to"].as_str().unwrap().parse().unwrap());
-        log["windows"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(end_of)
-            .collect()
+        let windows = log["windows"].as_array().unwrap().iter();
+        windows.map(|window| timestamp_in(&window["to"])).collect()
     }
 
     /// Returns the global checkpoint in PD.
     fn checkpoint(&self) -> TimeStamp {
-        let output = ctl(&self.server.pd_endpoints(), "--json log status");
-        let status: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
-
-        TimeStamp::new(
-            status["task"]["checkpoint"]
-                .as_str()
-                .unwrap()
-                .parse()
-                .unwrap(),
-        )
+        timestamp_in(&self.json("log status")["task"]["checkpoint"])
     }
 
     async fn until_restorable(&self, ts: TimeStamp) {
@@ -152,14 +185,21 @@ impl Source {
         .await;
     }
 
+    async fn until_failed_flush(&self) {
+        let failures = ["tikv_log_backup_flush_failures_total ", "tikv_log_backup"];
+        let has_failed = async || metric(&self.server, failures).await > 0;
+        until("a failed flush", has_failed).await;
+    }
+
+    fn restore_into(&self, target: &TikvServer, time: impl Display) -> Result<String, String> {
+        let restore = format!("restore {} --to-time {time}", self.destination);
+        run(target, &restore)
+    }
+
     /// Restores the log into a new server, and returns what that has.
-    async fn restored(&self, time: impl std::fmt::Display) -> Pairs {
+    async fn restored(&self, time: impl Display) -> Pairs {
         let target = TikvServer::start().await.unwrap();
-        run(
-            &target,
-            &format!("restore {} --to-time {time}", self.destination),
-        )
-        .unwrap();
+        self.restore_into(&target, time).unwrap();
 
         let restored = connect(&target).await;
         pairs_at(&restored, restored.timestamp().await.unwrap()).await
@@ -187,9 +227,8 @@ impl Source {
 
     /// Returns the ids of all GC barriers.
     async fn barriers(&self) -> Vec<String> {
-        let pd = self.server.pd_endpoints()[0].parse().unwrap();
-        let listing = get(pd, "/pd/api/v1/gc/safepoint").await.unwrap().body;
-        let listing: Value = serde_json::from_str(&listing).unwrap();
+        let listing = pd_api::get(self.server.pd_address(), "gc/safepoint");
+        let listing = listing.await.unwrap();
 
         let barriers = listing["service_gc_safe_points"].as_array().unwrap().iter();
         let ids = barriers.map(|barrier| barrier["service_id"].as_str().unwrap().to_owned());
@@ -197,8 +236,14 @@ impl Source {
     }
 }
 
-fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own == extension)
+fn timestamp_in(field: &Value) -> TimeStamp {
+    TimeStamp::new(field.as_str().unwrap().parse().unwrap())
+}
+
+/// Returns whether a read at `ts` fails, as it does below the GC safe point.
+async fn is_collected(client: &Client, ts: TimeStamp) -> bool {
+    let snapshot = client.snapshot_at(ts).await.unwrap();
+    snapshot.get("k").await.is_err()
 }
 
 /// Runs `tikv-ctl`, and returns its output as `Ok` if it succeeds.

@@ -2,28 +2,25 @@
 
 use std::fs;
 
-use client::{Error, TimeStamp, WatchOptions};
+use client::{TimeStamp, WatchOptions};
 use cluster_control::gap_records;
 use futures::{StreamExt as _, stream};
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
-use kvproto::kvrpcpb::DeleteRangeRequest;
-use test_cluster::{TikvServer, until};
+use test_cluster::until;
 
-use super::{FREQUENT_FLUSHES, Source, run};
+use super::{FREQUENT_FLUSHES, Source};
+use crate::bulk::beside_snapshots::move_leader;
 use crate::catch_up::three_stores;
 use crate::change_feed::commit;
-use crate::change_feed::protocol::delete_range;
-use crate::change_feed::watch::lines_until;
+use crate::change_feed::protocol::{delete_range, lock_key, range_deletion};
+use crate::change_feed::watch::{assert_reset, lines_until, open_watch};
 use crate::failures::eventually;
 use crate::healing::diverge;
-use crate::pd_ctl::Admin;
-use crate::wire::Wire;
 
 #[tokio::test]
 async fn time_between_any_two_range_operations_is_restored() {
     let source = Source::start("").await;
     let client = &source.client;
-    let wire = Wire::connect(&source.server).await;
     let long = "l".repeat(1000);
 
     let file = source.home.path().join("pairs.csv");
@@ -43,7 +40,7 @@ async fn time_between_any_two_range_operations_is_restored() {
 
     commit(client, &[("a2", &long)]).await;
     note().await;
-    delete_range(&wire, ["a", "b"]).await;
+    delete_range(&source.wire, ["a", "b"]).await;
     commit(client, &[("a3", "after the deletion")]).await;
     note().await;
     source.run(&format!("import {} --overwrite", file.display()));
@@ -60,12 +57,11 @@ async fn time_between_any_two_range_operations_is_restored() {
 #[tokio::test]
 async fn base_succeeds_beside_range_deletions() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
     commit(&source.client, &[("a/1", "v"), ("b/1", "v")]).await;
 
     let start = source.spawn("log start DEST");
     while !start.is_finished() {
-        delete_range(&wire, ["a/", "a0"]).await;
+        delete_range(&source.wire, ["a/", "a0"]).await;
         commit(&source.client, &[("a/2", "v")]).await;
     }
     start.await.unwrap().unwrap();
@@ -79,13 +75,12 @@ async fn flood_of_range_deletions_takes_bounded_space_and_resets_only_its_own_pr
     const DELETIONS: usize = 1000;
 
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
     let before = source.now().await;
 
     let padding = "x".repeat(7000);
     let delete = async |number| {
         let start = format!("a/{number}/{padding}");
-        delete_range(&wire, [&start, &format!("{start}y")]).await;
+        delete_range(&source.wire, [&start, &format!("{start}y")]).await;
     };
     stream::iter(0..DELETIONS)
         .for_each_concurrent(8, &delete)
@@ -109,10 +104,7 @@ async fn flood_of_range_deletions_takes_bounded_space_and_resets_only_its_own_pr
         lines_until(&mut watch.await.unwrap(), end).await
     };
     assert_eq!(changes_in("b/".."b0").await.unwrap(), ["b/1=v"]);
-    assert!(matches!(
-        changes_in("a/0/".."a/00").await,
-        Err(Error::Reset { .. })
-    ));
+    assert_reset(changes_in("a/0/".."a/00").await);
 }
 
 #[tokio::test]
@@ -133,28 +125,15 @@ async fn restore_that_keeps_its_timestamps_is_in_the_log() {
 #[tokio::test]
 async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
     let (pd, mut others) = three_stores(FREQUENT_FLUSHES).await;
-    let admin = Admin::http_only(pd.address());
     let source = Source::of(others.remove(0)).await;
 
-    let region = admin.send("GET v1/region/key/k").await;
-    let move_leader_to = async |server: &TikvServer| {
-        let transfer = format!(
-            "transfer-leader {} {} --wait 5s",
-            region["id"],
-            admin.store_id(server).await
-        );
-        eventually("the leader has moved", || run(server, &transfer).is_ok()).await;
-    };
-
-    move_leader_to(&source.server).await;
+    move_leader(&pd, &source.server, "k").await;
     let before = commit(&source.client, &[("k", "v")]).await;
     source.run("log start DEST");
 
-    let watch = source.client.watch("k".."m", WatchOptions::after(before));
-    let mut watch = watch.await.unwrap();
+    let mut watch = open_watch(&source.client, "k".."m", WatchOptions::after(before)).await;
     let mut catch_up = async || {
-        let now = source.now().await;
-        source.until_restorable(now).await;
+        let now = source.log_present().await;
         lines_until(&mut watch, now).await
     };
     catch_up().await.unwrap();
@@ -164,20 +143,18 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
     others[0].stop().await.unwrap();
     others[0].restart().await.unwrap();
     catch_up().await.unwrap();
-    move_leader_to(&others[0]).await;
+    move_leader(&pd, &others[0], "k").await;
     catch_up().await.unwrap();
 
     // The old leader may never execute it.
-    let now = source.now().await;
-    source.until_restorable(now).await;
+    let now = source.log_present().await;
     assert!(source.assert_restores(now).await.is_empty());
 
     diverge(&source.server).await;
     diverge(&others[1]).await;
     let end = commit(&source.client, &[("l", "v")]).await;
 
-    let result = catch_up().await;
-    assert!(matches!(result, Err(Error::Reset { .. })), "{result:?}");
+    assert_reset(catch_up().await);
     assert_eq!(source.assert_restores(end).await.len(), 1);
 }
 
@@ -185,12 +162,10 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
 async fn deletion_waits_for_an_old_lock_in_its_range_and_costs_no_time() {
     const TOLERATED_LOCK_AGE_MS: u64 = 3000;
 
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let start_ts = source.now().await.into_inner();
-    wire.prewrite(b"a/x", &[b"a/x"], start_ts, 3_600_000).await;
+    let start_ts = source.ts().await;
+    lock_key(&source.wire, "a/x", start_ts, 3_600_000).await;
     let written = commit(&source.client, &[("a/1", "v"), ("b/1", "v")]).await;
 
     until("the lock is old", async || {
@@ -198,10 +173,7 @@ async fn deletion_waits_for_an_old_lock_in_its_range_and_costs_no_time() {
     })
     .await;
 
-    let mut deletion = DeleteRangeRequest::default();
-    deletion.set_start_key(b"a/".to_vec());
-    deletion.set_end_key(b"a0".to_vec());
-    let response = wire.call(deletion).await;
+    let response = source.wire.call(range_deletion("a/", "a0")).await;
 
     let advice = format!("abort-txn {start_ts}");
     let busy = response.get_region_error().get_server_is_busy();
@@ -212,19 +184,17 @@ async fn deletion_waits_for_an_old_lock_in_its_range_and_costs_no_time() {
     let pairs = source.pairs().await;
     assert_eq!(pairs.len(), 2);
 
-    delete_range(&wire, ["a/", "a0"]).await;
+    delete_range(&source.wire, ["a/", "a0"]).await;
     source.run("log stop");
     assert_eq!(source.restored(written).await, pairs);
 }
 
 #[tokio::test]
 async fn destruction_of_a_locked_key_leaves_the_other_keys_restorable() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let start_ts = source.now().await.into_inner();
-    wire.prewrite(b"a/x", &[b"a/x"], start_ts, 3_600_000).await;
+    let start_ts = source.ts().await;
+    lock_key(&source.wire, "a/x", start_ts, 3_600_000).await;
     let written = commit(&source.client, &[("b/1", "v")]).await;
 
     source.run("unsafe-destroy-range a/ a0 --yes");

@@ -4,32 +4,30 @@ use std::fs;
 use std::time::Duration;
 
 use client::{TimeStamp, Ttl};
-use kvproto::kvrpcpb::{BatchRollbackRequest, PrewriteRequest};
 use test_case::test_case;
-use test_cluster::{TikvServer, request};
+use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 
 use super::{FREQUENT_FLUSHES, Source, run};
 use crate::bulk::store::files_below;
 use crate::change_feed::protocol::{commit_lock, delete_range};
-use crate::change_feed::{API_V2, commit, connect_to_keyspace, split_at};
-use crate::failures::{ctl, eventually};
-use crate::wire::{Wire, put};
+use crate::change_feed::{
+    API_V2, commit, connect_to_keyspace, create_keyspace, split_at, start_v2,
+};
+use crate::failures::eventually;
+use crate::wire::Wire;
 
-/// Leaves the lock of a long value, and returns its start timestamp.
-async fn prewrite_long_value(source: &Source, wire: &Wire, key: &str) -> u64 {
-    prewrite_value(source, wire, key, &[b'l'; 1000]).await
-}
+/// It is too long for a write record.
+const LONG_VALUE: &[u8] = &[b'l'; 1000];
 
-async fn prewrite_value(source: &Source, wire: &Wire, key: &str, value: &[u8]) -> u64 {
-    let start_ts = source.now().await.into_inner();
+/// Leaves a lock, and returns its start timestamp.
+async fn prewrite_value(source: &Source, key: &str, value: &[u8]) -> u64 {
+    let start_ts = source.ts().await;
 
-    let mut request = PrewriteRequest::default();
-    request.mut_mutations().push(put(key.as_bytes(), value));
-    request.set_primary_lock(key.into());
-    request.set_start_version(start_ts);
+    let mut request = requests::prewrite([put(key, value)], start_ts);
     request.set_lock_ttl(600_000);
 
-    assert_eq!(wire.call(request).await.get_errors(), []);
+    assert_eq!(source.wire.call(request).await.get_errors(), []);
     start_ts
 }
 
@@ -49,7 +47,7 @@ async fn every_time_in_the_window_restores_what_a_read_returns() {
     source.run("log resume");
     let last = commit(client, &[("c", "last")]).await;
 
-    assert!(source.run("log status").contains("restorable: "));
+    source.prints("log status", "restorable: ");
     source.run("log stop");
 
     assert_eq!(source.assert_restores(first.prev()).await["z"], "base");
@@ -58,54 +56,42 @@ async fn every_time_in_the_window_restores_what_a_read_returns() {
 
     let target = TikvServer::start().await.unwrap();
     for ts in [too_early, source.now().await] {
-        let error = run(
-            &target,
-            &format!("restore {} --to-time {ts}", source.destination),
-        )
-        .unwrap_err();
+        let error = source.restore_into(&target, ts).unwrap_err();
         assert!(
             error.contains("cannot restore") && error.contains("the log can restore"),
             "{error}"
         );
     }
-    assert!(
-        source
-            .fail("log start DEST")
-            .contains("choose an empty destination")
-    );
+    source.fails_with("log start DEST", "choose an empty destination");
 }
 
 #[tokio::test]
 async fn truncation_keeps_the_long_value_of_a_later_commit() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let old = commit(&source.client, &[("old", "v")]).await;
-    source.until_restorable(old).await;
+    source.commit_logged(&[("old", "v")]).await;
     source.run("log start DEST");
 
     // An older lock keeps the store from resolving past `start_ts` before that lock has arrived.
-    let older_ts = prewrite_value(&source, &wire, "older", b"v").await;
-    let start_ts = prewrite_long_value(&source, &wire, "slow").await;
+    let older_ts = prewrite_value(&source, "older", b"v").await;
+    let start_ts = prewrite_value(&source, "slow", LONG_VALUE).await;
 
-    let mut rollback = BatchRollbackRequest::default();
-    rollback.mut_keys().push("older".into());
-    rollback.set_start_version(older_ts);
-    assert!(!wire.call(rollback).await.has_error());
+    source
+        .wire
+        .serve(requests::rollback(["older"], older_ts))
+        .await;
 
     // The value is flushed long before its commit, and holds the checkpoint until then.
     source.until_restorable(start_ts.into()).await;
     let commit_ts = source.now().await;
     assert_eq!(source.checkpoint().into_inner(), start_ts);
 
-    commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
+    commit_lock(&source.wire, "slow", start_ts, commit_ts.into_inner()).await;
     source.until_restorable(commit_ts).await;
 
-    let truncated = source.run(&format!("log truncate DEST --until {commit_ts}"));
-    assert!(
-        truncated.contains("deleted 1 bases and 1 flushes"),
-        "{truncated}"
+    source.prints(
+        &format!("log truncate DEST --until {commit_ts}"),
+        "deleted 1 bases and 1 flushes",
     );
     assert!(source.assert_restores(commit_ts).await.contains_key("slow"));
     assert!(
@@ -119,38 +105,31 @@ async fn truncation_keeps_the_long_value_of_a_later_commit() {
 #[tokio::test]
 async fn long_value_from_before_the_task_is_in_the_log() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    let start_ts = prewrite_long_value(&source, &wire, "slow").await;
+    let start_ts = prewrite_value(&source, "slow", LONG_VALUE).await;
 
     // The command waits for the lock, so the transaction commits beside it.
-    let endpoints = source.server.pd_endpoints();
-    let words = format!("log start {}", source.destination);
-    let start = tokio::task::spawn_blocking(move || ctl(&endpoints, &words));
+    let start = source.spawn("log start DEST");
 
     let has_value = || files_below(&source.directory().join("v1/backupmeta")).len() == 1;
     eventually("the first flush", has_value).await;
-    commit_lock(&wire, "slow", start_ts, source.now().await.into_inner()).await;
-    assert!(start.await.unwrap().status.success());
+    commit_lock(&source.wire, "slow", start_ts, source.ts().await).await;
+    start.await.unwrap().unwrap();
 
-    let now = source.now().await;
-    source.until_restorable(now).await;
+    let now = source.log_present().await;
     assert!(source.assert_restores(now).await.contains_key("slow"));
 }
 
 #[tokio::test]
 async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
-    let mut source = Source::start("").await;
-    source.run("log start DEST");
+    let mut source = Source::logging().await;
 
-    let before = commit(&source.client, &[("a", "1"), ("m", "1")]).await;
-    source.until_restorable(before).await;
+    let before = source.commit_logged(&[("a", "1"), ("m", "1")]).await;
 
     // No store records meanwhile, so the log learns of the deletion from PD.
     source.run("log pause");
 
     // A running store notices the pause only at its next poll.
-    source.server.stop().await.unwrap();
-    source.server.restart().await.unwrap();
+    source.restart().await;
 
     let destroyed = commit(&source.client, &[("a", "2")]).await;
     let wire = Wire::connect(&source.server).await;
@@ -163,12 +142,7 @@ async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
     assert!(!source.status().contains("cannot restore the present"));
 
     let target = TikvServer::start().await.unwrap();
-    let restore = |ts| {
-        run(
-            &target,
-            &format!("restore {} --to-time {ts}", source.destination),
-        )
-    };
+    let restore = |ts| source.restore_into(&target, ts);
     let error = restore(destroyed).unwrap_err();
     assert!(error.contains("keys from \"a\" on were deleted"), "{error}");
 
@@ -180,24 +154,18 @@ async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
 
 #[tokio::test]
 async fn every_lost_or_altered_object_is_noticed() {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
     let mut last = source.now().await;
     for value in ["1", "2"] {
-        last = commit(&source.client, &[(value, value)]).await;
-        source.until_restorable(last).await;
+        last = source.commit_logged(&[(value, value)]).await;
     }
     source.run("log stop");
 
     let target = TikvServer::start().await.unwrap();
     let restore = format!("restore {} --to-time {last}", source.destination);
 
-    let mut objects = files_below(&source.directory().join("v1"));
-    objects.retain(|path| {
-        path.extension()
-            .is_some_and(|ending| ending == "log" || ending == "meta")
-    });
+    let objects = [source.objects("log"), source.objects("meta")].concat();
     assert_eq!(objects.len(), 4);
 
     for path in objects {
@@ -241,31 +209,24 @@ async fn every_lost_or_altered_object_is_noticed() {
 #[test_case("meta"; "metadata")]
 #[tokio::test]
 async fn time_before_a_lost_object_is_offered_and_restored(extension: &str) {
-    let source = Source::start("").await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
     // The second flush records that the log was complete beyond the first commit.
-    let first = commit(&source.client, &[("k", "1")]).await;
-    source.until_restorable(first).await;
-    let second = commit(&source.client, &[("k", "2")]).await;
-    source.until_restorable(second).await;
+    let first = source.commit_logged(&[("k", "1")]).await;
+    source.commit_logged(&[("k", "2")]).await;
 
-    let objects = || files_below(&source.directory().join("v1"));
-    let earlier_objects = objects();
-    let third = commit(&source.client, &[("k", "3")]).await;
-    source.until_restorable(third).await;
+    let earlier_objects = source.objects(extension);
+    let third = source.commit_logged(&[("k", "3")]).await;
     source.run("log stop");
 
-    let mut lost = objects();
-    lost.retain(|path| !earlier_objects.contains(path) && path.extension().unwrap() == extension);
+    let mut lost = source.objects(extension);
+    lost.retain(|path| !earlier_objects.contains(path));
     assert_eq!(lost.len(), 1);
     fs::remove_file(&lost[0]).unwrap();
 
     let target = TikvServer::start().await.unwrap();
-    let restore = format!("restore {} --to-time {third}", source.destination);
-
     for error in [
-        run(&target, &restore).unwrap_err(),
+        source.restore_into(&target, third).unwrap_err(),
         source.fail("log verify DEST"),
     ] {
         let (_, window) = error.split_once("the log can restore ").expect(&error);
@@ -356,8 +317,7 @@ async fn target_must_be_empty_of_a_kind_of_keys_that_the_base_lacks() {
     let before = client.timestamp().await.unwrap();
     run(&server, "log stop").unwrap();
 
-    let target = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let restored = connect_to_keyspace(&target).await;
+    let (target, restored) = start_v2().await;
     restored.raw().put("later", "v").await.unwrap();
 
     let restore = format!("restore {log} --to-time {before}");
@@ -376,15 +336,7 @@ async fn keyspace_that_is_newer_than_the_base_is_restored_by_its_name() {
     let log = home.path().join("log").display().to_string();
     run(&server, &format!("log start {log}")).unwrap();
 
-    let pd = server.pd_endpoints()[0].parse().unwrap();
-    let created = request(
-        pd,
-        "POST",
-        "/pd/api/v2/keyspaces",
-        &[],
-        br#"{"name":"shop"}"#,
-    );
-    assert_eq!(created.await.unwrap().status, 200);
+    create_keyspace(&server, r#"{"name":"shop"}"#).await;
 
     run(&server, "--keyspace shop txn put k v").unwrap();
     run(&server, "log stop").unwrap();
@@ -418,24 +370,16 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
     // This target takes the base, and rejects the key of the log.
     let strict = TikvServer::builder().config("[storage]\nmax-key-size = 1024\n");
     let mut target = strict.start().await.unwrap();
-    let restore = |ts| format!("restore {} --to-time {ts}", source.destination);
-    assert!(
-        run(&target, &restore(end))
-            .unwrap_err()
-            .contains("incomplete")
-    );
+    let error = source.restore_into(&target, end).unwrap_err();
+    assert!(error.contains("incomplete"), "{error}");
 
     let status = run(&target, "status").unwrap_or_else(|output| output);
     assert!(status.contains("restore"), "{status}");
-    assert!(
-        run(&target, &restore(end.prev()))
-            .unwrap_err()
-            .contains("was interrupted")
-    );
+    let error = source.restore_into(&target, end.prev()).unwrap_err();
+    assert!(error.contains("was interrupted"), "{error}");
 
     // The latest time has another base by now.
-    let latest = format!("restore {} --to-time latest", source.destination);
-    let error = run(&target, &latest).unwrap_err();
+    let error = source.restore_into(&target, "latest").unwrap_err();
     assert!(error.contains(&format!("--to-time {end}")), "{error}");
 
     target.stop().await.unwrap();
@@ -448,7 +392,7 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
     target.restart().await.unwrap();
 
     run(&target, "txn delete base").unwrap();
-    run(&target, &restore(end)).unwrap();
+    source.restore_into(&target, end).unwrap();
 
     assert_eq!(run(&target, "txn scan").unwrap(), source.run("txn scan"));
     run(&target, "restore --abandon").unwrap_err();
@@ -457,9 +401,8 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
 #[tokio::test]
 async fn commands_take_the_times_that_they_print_and_name_the_range() {
     let source = Source::start("").await;
-    let started = source.run("log start DEST --prefix usr/");
-    assert!(started.contains("no key is in the range"), "{started}");
-    assert!(source.run("log status").contains("covers the prefix usr/"));
+    source.prints("log start DEST --prefix usr/", "no key is in the range");
+    source.prints("log status", "covers the prefix usr/");
 
     commit(&source.client, &[("usr/1", "v")]).await;
     source.run("log stop");
@@ -472,6 +415,8 @@ async fn commands_take_the_times_that_they_print_and_name_the_range() {
     let end = window.rsplit(' ').next().unwrap().trim_matches(['(', ')']);
     assert_eq!(source.restored(end).await.len(), 1);
 
-    let error = source.fail("log truncate DEST --until 2999-01-01T00:00:00Z");
-    assert!(error.contains("in the future"), "{error}");
+    source.fails_with(
+        "log truncate DEST --until 2999-01-01T00:00:00Z",
+        "in the future",
+    );
 }

@@ -1,17 +1,17 @@
 //! `tikv-ctl undo`, and reads of the past.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use client::{TransactionOptions, Ttl};
-use kvproto::kvrpcpb::PrewriteRequest;
-use test_cluster::{TikvServer, binaries};
+use test_cluster::TikvServer;
+use test_tools::requests::{self, put};
 
 use super::{Source, run};
-use crate::change_feed::protocol::{commit_lock, delete_range};
-use crate::change_feed::{API_V2, commit, connect_to_keyspace};
-use crate::wire::{Wire, put};
+use crate::change_feed::protocol::{commit_lock, delete_range, lock_key};
+use crate::change_feed::{commit, start_v2};
+use crate::operations::site::ctl_command;
 
 const LONG_TTL_MS: u64 = 3_600_000;
 
@@ -39,31 +39,18 @@ async fn undo_returns_one_prefix_and_can_be_undone() {
         source.run(&format!("txn get cust/1 --at {before}")),
         "ada\n"
     );
-    assert!(
-        source
-            .run(&format!("txn scan cust/ --at {before}"))
-            .contains("bob")
-    );
-    assert!(
-        source
-            .run(&format!("export - --format csv --at {before}"))
-            .contains("cust/1,ada")
+    source.prints(&format!("txn scan cust/ --at {before}"), "bob");
+    source.prints(
+        &format!("export - --format csv --at {before}"),
+        "cust/1,ada",
     );
 
     let undo = format!("undo --prefix cust/ --to-time {before}");
     let preview = "add 1, change 1, delete 1 and keep 1";
-    assert!(source.run(&format!("{undo} --dry-run")).contains(preview));
-    assert!(source.fail(&undo).contains(preview));
-    assert!(
-        source
-            .fail("undo --prefix cust/ --to-time 10 --yes")
-            .contains("needs its unit")
-    );
-    assert!(
-        source
-            .fail("undo --to-time 1s --yes")
-            .contains("name the keys")
-    );
+    source.prints(&format!("{undo} --dry-run"), preview);
+    source.fails_with(&undo, preview);
+    source.fails_with("undo --prefix cust/ --to-time 10 --yes", "needs its unit");
+    source.fails_with("undo --to-time 1s --yes", "name the keys");
     assert_eq!(source.pairs().await, present);
 
     source.run(&format!("{undo} --yes"));
@@ -77,7 +64,6 @@ async fn undo_returns_one_prefix_and_can_be_undone() {
 #[tokio::test]
 async fn range_deletion_is_undone_only_from_a_log_that_covers_it() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
     let long = "l".repeat(1000);
 
     commit(
@@ -91,45 +77,25 @@ async fn range_deletion_is_undone_only_from_a_log_that_covers_it() {
 
     // A deletion waits only 1 s for the log, which a busy machine may exceed.
     source.until_restorable(before).await;
-    delete_range(&wire, ["cust/", "cust0"]).await;
+    delete_range(&source.wire, ["cust/", "cust0"]).await;
     for read in ["txn get cust/1", "txn scan", "export - --format csv"] {
-        assert!(
-            source
-                .fail(&format!("{read} --at {before}"))
-                .contains("no longer has that past")
-        );
+        source.fails_with(&format!("{read} --at {before}"), "no longer has that past");
     }
 
     let undo = format!("undo --to-time {before} --yes");
-    assert!(
-        source
-            .fail(&format!("{undo} --from cust/"))
-            .contains("does not cover")
-    );
-    assert!(
-        source
-            .run(&format!("{undo} --prefix cust/"))
-            .contains("add 3,")
-    );
+    source.fails_with(&format!("{undo} --from cust/"), "does not cover");
+    source.prints(&format!("{undo} --prefix cust/"), "add 3,");
     assert_eq!(source.pairs().await, past);
 
     source.run("log stop");
-    assert!(
-        source
-            .fail(&format!("{undo} --prefix cust/"))
-            .contains("no log is running")
-    );
-    assert!(
-        source
-            .run(&format!("{undo} --prefix cust/ --log DEST"))
-            .contains("keep 3")
-    );
+    source.fails_with(&format!("{undo} --prefix cust/"), "no log is running");
+    source.prints(&format!("{undo} --prefix cust/ --log DEST"), "keep 3");
 }
 
 #[tokio::test]
 async fn raw_keys_of_a_keyspace_are_undone_with_their_ttl() {
-    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let raw = connect_to_keyspace(&server).await.raw();
+    let (server, client) = start_v2().await;
+    let raw = client.raw();
     let run = |words: &str| run(&server, &format!("--keyspace DEFAULT {words}")).unwrap();
 
     let home = tempfile::TempDir::new().unwrap();
@@ -165,23 +131,20 @@ async fn raw_keys_of_a_keyspace_are_undone_with_their_ttl() {
 
 #[tokio::test]
 async fn lock_of_a_neighbour_costs_a_deleted_range_no_time() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let start_ts = source.now().await.into_inner();
-    wire.prewrite(b"a/x", &[b"a/x"], start_ts, LONG_TTL_MS)
-        .await;
+    let start_ts = source.ts().await;
+    lock_key(&source.wire, "a/x", start_ts, LONG_TTL_MS).await;
 
     // The deletion in between waits for the log, which copies the first one meanwhile.
-    delete_range(&wire, ["b/0", "b/1"]).await;
-    delete_range(&wire, ["c/", "c0"]).await;
+    delete_range(&source.wire, ["b/0", "b/1"]).await;
+    delete_range(&source.wire, ["c/", "c0"]).await;
 
     let before = commit(&source.client, &[("b/1", "v")]).await;
-    delete_range(&wire, ["b/", "b0"]).await;
+    delete_range(&source.wire, ["b/", "b0"]).await;
     source.run(&format!("abort-txn {start_ts}"));
 
-    source.until_restorable(source.now().await).await;
+    source.log_present().await;
     source.run(&format!("undo --prefix b/ --to-time {before} --yes"));
     assert_eq!(source.run("txn get b/1"), "v\n");
 }
@@ -202,9 +165,9 @@ async fn aborted_pessimistic_transaction_cannot_commit() {
 #[tokio::test]
 async fn locks_that_name_each_other_are_aborted() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
+    let wire = &source.wire;
     wire.prewrite(b"a", &[b"b"], start_ts, LONG_TTL_MS).await;
     wire.prewrite(b"b", &[b"a"], start_ts, LONG_TTL_MS).await;
 
@@ -214,49 +177,39 @@ async fn locks_that_name_each_other_are_aborted() {
 
 #[tokio::test]
 async fn expired_locks_that_name_each_other_do_not_hold_the_log() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
-    source.run("log start DEST");
+    let source = Source::logging().await;
 
-    let start_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
+    let wire = &source.wire;
     wire.prewrite(b"a", &[b"b"], start_ts, 1000).await;
     wire.prewrite(b"b", &[b"a"], start_ts, 1000).await;
 
-    let end = commit(&source.client, &[("c", "v")]).await;
-    source.until_restorable(end).await;
+    let end = source.commit_logged(&[("c", "v")]).await;
     assert_eq!(source.assert_restores(end).await.len(), 1);
 }
 
 #[tokio::test]
 async fn secondary_that_forbids_the_commit_timestamp_of_its_primary_is_committed_later() {
     let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
 
-    let start_ts = source.now().await.into_inner();
-    wire.prewrite(b"a", &[b"a"], start_ts, LONG_TTL_MS).await;
-    let commit_ts = source.now().await.into_inner();
+    let start_ts = source.ts().await;
+    lock_key(&source.wire, "a", start_ts, LONG_TTL_MS).await;
+    let commit_ts = source.ts().await;
 
-    let mut secondary = PrewriteRequest::default();
-    secondary.mut_mutations().push(put(b"b", b"v"));
+    let mut secondary = requests::prewrite([put("b", "v")], start_ts);
     secondary.set_primary_lock(b"a".to_vec());
-    secondary.set_start_version(start_ts);
+    secondary.set_lock_ttl(0);
     secondary.set_min_commit_ts(commit_ts + 1);
-    assert!(wire.call(secondary).await.errors.is_empty());
-    commit_lock(&wire, "a", start_ts, commit_ts).await;
+    assert!(source.wire.call(secondary).await.errors.is_empty());
+    commit_lock(&source.wire, "a", start_ts, commit_ts).await;
 
-    assert!(
-        source
-            .fail(&format!("abort-txn {start_ts}"))
-            .contains("is committed")
-    );
+    source.fails_with(&format!("abort-txn {start_ts}"), "is committed");
     assert_eq!(source.run("txn get b"), "v\n");
 }
 
 /// Returns the process, which waits for its input, and the lines of its standard error.
 fn start_ctl(server: &TikvServer, words: &str) -> (Child, impl Iterator<Item = String> + use<>) {
-    let mut process = Command::new(binaries::tikv_ctl().unwrap())
-        .args(["--pd", &server.pd_endpoints()[0]])
-        .args(words.split(' '))
+    let mut process = ctl_command(&server.pd_endpoints()[0], words)
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -291,8 +244,8 @@ async fn undo_holds_gc_back_from_its_preview_until_it_succeeds() {
 
 #[tokio::test]
 async fn raw_undo_fails_if_a_client_has_written_since_its_preview() {
-    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let raw = connect_to_keyspace(&server).await.raw();
+    let (server, client) = start_v2().await;
+    let raw = client.raw();
     let run = |words: &str| run(&server, &format!("--keyspace DEFAULT {words}")).unwrap();
     let home = tempfile::TempDir::new().unwrap();
 

@@ -11,28 +11,29 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
 use tempfile::TempDir;
 use test_case::test_case;
-use test_cluster::{Process, binaries, free_address};
+use test_cluster::{Process, free_address};
 use tikv_client::{RawClient, TransactionClient};
 
-use super::site::Site;
+use super::backup_keyspaces::create_keyspace;
+use super::site::{Site, ctl_command};
+use crate::bulk::store::files_with_extension;
+use crate::change_feed::API_V2;
 use crate::clients;
 
 const PAGE: &str = include_str!("../../../../../../docs/operate/backup.md");
 const SMALL_FILES: &str = "[backup]\nsst-max-size = \"16KiB\"\n";
 pub(super) const V1_TTL: &str = "[storage]\nenable-ttl = true\n";
-pub(super) const V2: &str = "[storage]\napi-version = 2\nenable-ttl = true\n";
 
 pub(super) type Pairs = BTreeMap<String, String>;
 
 /// Starts an empty cluster.
 pub(super) fn cluster(servers: usize, config: &str) -> Site {
     let mut site = Site::new(0, servers);
-    for number in 0..servers {
-        site.machines[number].config = format!("{config}{SMALL_FILES}");
-        let join = format!("--join {}", site.machines[0].pd);
-        site.start(number, if number == 0 { "" } else { &join });
-        site.until_serving(number);
+    for machine in &mut site.machines {
+        machine.config = format!("{config}{SMALL_FILES}");
     }
+
+    site.start_empty(servers);
     if servers >= 3 {
         site.until_healthy();
     }
@@ -63,26 +64,39 @@ pub(super) fn write(site: &Site, pairs: &Pairs) {
 
 /// Returns all transactional pairs that start with a lowercase letter up to `q`.
 pub(super) fn read(site: &Site) -> Pairs {
-    let mut found = None;
-    site.until("a scan succeeds", || {
+    let found = site.until_some("a scan succeeds", || {
         let client = client(site);
-        found = site.runtime.block_on(async {
+        site.runtime.block_on(async {
             let mut transaction = clients::begin(&client).await;
             let pairs = transaction.scan("a".to_owned().."r".to_owned(), 100_000);
             Some(clients::texts(pairs.await.ok()?.collect()))
-        });
-        found.is_some()
+        })
     });
-    found.unwrap().into_iter().collect()
+
+    Pairs::from_iter(found)
 }
 
 pub(super) fn raw_client(site: &Site, config: &str) -> RawClient {
     let options = match config {
-        V2 => clients::config().with_default_keyspace(),
+        API_V2 => clients::config().with_default_keyspace(),
         _ => clients::config(),
     };
     let connecting = RawClient::new_with_config(vec![site.machines[0].pd.clone()], options);
     site.runtime.block_on(connecting).unwrap()
+}
+
+pub(super) fn write_raw(site: &Site, config: &str, pairs: &Pairs) {
+    let client = raw_client(site, config);
+    let written = site.runtime.block_on(client.batch_put(pairs.clone()));
+    written.unwrap();
+}
+
+/// Returns what a command needs to name the default keyspace, if the cluster has keyspaces.
+pub(super) fn keyspace_flag(config: &str) -> &'static str {
+    match config {
+        API_V2 => "--keyspace DEFAULT ",
+        _ => "",
+    }
 }
 
 pub(super) fn read_raw(site: &Site, config: &str) -> Pairs {
@@ -92,7 +106,7 @@ pub(super) fn read_raw(site: &Site, config: &str) -> Pairs {
 }
 
 /// Returns the id of the region of a transactional key, if PD tells it.
-pub(super) fn region_of(site: &Site, key: &str) -> Option<u64> {
+fn region_of(site: &Site, key: &str) -> Option<u64> {
     site.json(&format!("--timeout 2s regions --key {key}"))[0]["id"].as_u64()
 }
 
@@ -109,16 +123,15 @@ pub(super) fn split(site: &Site, key: &str) {
 
 /// Moves the leader of the first key of [`pairs`] to a server.
 pub(super) fn make_leader(site: &Site, number: usize) {
-    let region_id = region_of(site, "key0000").unwrap();
+    move_leader(site, "key0000", number);
+}
+
+/// Moves the leader of a transactional key to a server.
+pub(super) fn move_leader(site: &Site, key: &str, number: usize) {
+    let region_id = region_of(site, key).unwrap();
     let transfer = format!("transfer-leader {region_id} {}", site.store_id(number));
 
     site.until("the store leads", || site.ctl(&transfer).0 == 0);
-}
-
-#[track_caller]
-pub(super) fn assert_fails(site: &Site, words: &str, cause: &str) {
-    let (code, output) = site.ctl(words);
-    assert!(code == 1 && output.contains(cause), "{words}: {output}");
 }
 
 pub(super) fn directory() -> (TempDir, String) {
@@ -127,13 +140,8 @@ pub(super) fn directory() -> (TempDir, String) {
     (dir, name)
 }
 
-pub(super) fn ssts(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten();
-    let paths = entries.map(|it| it.unwrap().path());
-    let nested = paths.flat_map(|it| if it.is_dir() { ssts(&it) } else { vec![it] });
-    nested
-        .filter(|it| it.extension().is_some_and(|it| it == "sst"))
-        .collect()
+pub(super) fn ssts(dir: impl AsRef<Path>) -> Vec<PathBuf> {
+    files_with_extension(dir.as_ref(), "sst")
 }
 
 #[test]
@@ -153,10 +161,9 @@ fn the_documented_drill_restores_a_full_and_an_incremental_backup() {
     let now = (source.timestamp() >> 18) / 1000;
     source.until("the time of the backup is a metric", || {
         source.ctl("status");
-        let (_, metrics) = source.http(&source.machines[0].status, "GET /metrics", "");
-        let name = r#"pd_backup_last_success_timestamp_seconds{type="txn"} "#;
-        let value = metrics.lines().find_map(|it| it.strip_prefix(name));
-        value.is_some_and(|it| (now - 60..=now).contains(&it.parse().unwrap()))
+        let series = r#"pd_backup_last_success_timestamp_seconds{type="txn"}"#;
+        let seconds = source.metric(0, series);
+        seconds.is_some_and(|seconds| (now - 60..=now).contains(&seconds))
     });
 
     let changes = pairs(50, 2);
@@ -179,9 +186,9 @@ fn the_documented_drill_restores_a_full_and_an_incremental_backup() {
     assert_eq!(read(&target), expected);
 
     let incremental = format!("restore {dir}/tuesday");
-    assert_fails(&target, &incremental, "list its full backup first");
+    target.fails(&incremental, "list its full backup first");
     let again = format!("backup {dir}/monday");
-    assert_fails(&source, &again, "holds a backup already");
+    source.fails(&again, "holds a backup already");
 }
 
 /// Moves money between two of the accounts. Returns `None` if the transaction has failed.
@@ -199,9 +206,7 @@ async fn transfer(client: &TransactionClient, accounts: [String; 2]) -> Option<(
 }
 
 pub(super) fn spawn_ctl(site: &Site, words: &str, dir: &str) -> Process {
-    let mut command = Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", &site.pd_list(0..site.machines.len())]);
-    command.args(words.split(' '));
+    let command = ctl_command(&site.pd_list(0..site.machines.len()), words);
     Process::spawn_command("tikv-ctl", command, &Path::new(dir).join("ctl.log")).unwrap()
 }
 
@@ -240,7 +245,7 @@ fn a_backup_under_transfers_splits_merges_and_a_kill_has_the_right_total() {
         source.until("transfers run", || transfers.load(Ordering::Relaxed) > 20);
         let words = format!("backup {dir}/b --rate-limit 18KiB");
         let mut backup = spawn_ctl(&source, &words, &dir);
-        source.until("a file is written", || !ssts(Path::new(&dir)).is_empty());
+        source.until("a file is written", || !ssts(&dir).is_empty());
         source.kill(2);
         assert_eq!(backup.exit_status().unwrap(), None, "{}", backup.log());
         source.until("the backup has ended", || {
@@ -252,8 +257,7 @@ fn a_backup_under_transfers_splits_merges_and_a_kill_has_the_right_total() {
     });
 
     let target = cluster(1, "");
-    let output = target.run(&format!("restore {dir}/b"));
-    assert!(output.contains("the checksum matches"), "{output}");
+    target.restore(&format!("{dir}/b"));
     let balances = read(&target).into_values();
     let balances: Vec<i64> = balances.map(|it| it.trim().parse().unwrap()).collect();
     assert_eq!(balances.len(), ACCOUNTS);
@@ -272,7 +276,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test_case(""; "v1")]
 #[test_case(V1_TTL; "v1 with ttl")]
-#[test_case(V2; "v2")]
+#[test_case(API_V2; "v2")]
 fn raw_keys_are_restored_with_their_ttl(config: &str) {
     let (source, target, (_dir, dir)) = (cluster(1, config), cluster(1, config), directory());
     let (client, mut expected) = (raw_client(&source, config), pairs(300, 3));
@@ -288,15 +292,12 @@ fn raw_keys_are_restored_with_their_ttl(config: &str) {
         }
     });
     expected.remove("key0007");
-    let keyspace = if config == V2 {
-        "--keyspace DEFAULT "
-    } else {
-        ""
-    };
-    let output = source.run(&format!("{keyspace}backup {dir}/b --raw --prefix key"));
-    assert!(output.contains("raw data has no snapshot"), "{output}");
-    let output = target.run(&format!("restore {dir}/b"));
-    assert!(output.contains("the checksum matches"), "{output}");
+    let keyspace = keyspace_flag(config);
+    source.prints(
+        &format!("{keyspace}backup {dir}/b --raw --prefix key"),
+        "raw data has no snapshot",
+    );
+    target.restore(&format!("{dir}/b"));
     assert_eq!(read_raw(&target, config), expected);
     let client = raw_client(&target, config);
     target.runtime.block_on(async {
@@ -311,10 +312,8 @@ fn raw_keys_are_restored_with_their_ttl(config: &str) {
 
 #[test]
 fn a_keyspace_is_restored_under_another_name() {
-    let (site, (_dir, dir)) = (cluster(1, V2), directory());
-    let body = json!({"name": "copy"}).to_string();
-    let created = site.http(&site.machines[0].pd, "POST /pd/api/v2/keyspaces", &body);
-    assert_eq!(created.0, 200, "{created:?}");
+    let (site, (_dir, dir)) = (cluster(1, API_V2), directory());
+    create_keyspace(&site, &json!({"name": "copy"}));
     site.run(&format!("--keyspace DEFAULT txn put a {}", "x".repeat(300)));
     site.run("--keyspace DEFAULT txn put b 2");
     site.run(&format!("--keyspace DEFAULT backup {dir}/b"));
@@ -323,7 +322,7 @@ fn a_keyspace_is_restored_under_another_name() {
     assert_eq!(export("DEFAULT").lines().count(), 2);
     assert_eq!(export("copy"), export("DEFAULT"));
     let restore = format!("restore {dir}/b");
-    assert_fails(&cluster(1, ""), &restore, "is a backup of API V2");
+    cluster(1, "").fails(&restore, "is a backup of API V2");
 }
 
 #[test]
@@ -337,7 +336,7 @@ fn a_damaged_backup_or_a_wrong_key_changes_nothing() {
     source.run(&format!("backup {dir}/b --key-file {dir}/key"));
     let rejects = |options: &str, cause: &str| {
         for command in ["backup verify", "restore"] {
-            assert_fails(&target, &format!("{command} {dir}/b{options}"), cause);
+            target.fails(&format!("{command} {dir}/b{options}"), cause);
         }
     };
     let key = format!(" --key-file {dir}/key");
@@ -361,7 +360,7 @@ fn a_damaged_backup_or_a_wrong_key_changes_nothing() {
     assert_eq!(read(&target), Pairs::new());
 
     target.run("txn put key0001 mine");
-    assert_fails(&target, &format!("restore {dir}/b{key}"), "is not empty");
+    target.fails(&format!("restore {dir}/b{key}"), "is not empty");
     assert_eq!(Vec::from_iter(read(&target).values()), ["mine"]);
     target.run(&format!("restore {dir}/b{key} --overwrite"));
     assert_eq!(read(&target), expected);
@@ -373,13 +372,12 @@ fn an_interrupted_backup_resumes_at_its_timestamp() {
     let expected = pairs(3000, 5);
     write(&source, &expected);
     let mut backup = spawn_ctl(&source, &format!("backup {dir}/b --rate-limit 30KiB"), &dir);
-    source.until("files are written", || ssts(Path::new(&dir)).len() > 4);
+    source.until("files are written", || ssts(&dir).len() > 4);
     backup.kill().unwrap();
-    assert_fails(&source, &format!("backup verify {dir}/b"), "no complete");
+    source.fails(&format!("backup verify {dir}/b"), "no complete");
     write(&source, &pairs(3000, 6));
 
-    let output = source.run(&format!("backup {dir}/b"));
-    assert!(output.contains("resuming the backup"), "{output}");
+    source.prints(&format!("backup {dir}/b"), "resuming the backup");
     let target = cluster(1, "");
     target.run(&format!("restore {dir}/b"));
     assert_eq!(read(&target), expected);
@@ -394,13 +392,13 @@ fn resumed_backup_replaces_files_that_are_missing_or_altered() {
 
     // An interrupt saves the checkpoint.
     let mut backup = spawn_ctl(&source, &format!("backup {dir}/b --rate-limit 30KiB"), &dir);
-    source.until("files are written", || ssts(Path::new(&dir)).len() > 6);
+    source.until("files are written", || ssts(&dir).len() > 6);
     backup.terminate().unwrap();
     source.until("the backup stops", || {
         backup.exit_status().unwrap().is_some()
     });
 
-    let files = ssts(Path::new(&dir));
+    let files = ssts(&dir);
     let (missing, altered) = files.split_at(files.len() / 2);
     for file in missing {
         std::fs::remove_file(file).unwrap();
@@ -409,8 +407,7 @@ fn resumed_backup_replaces_files_that_are_missing_or_altered() {
         std::fs::write(file, "other").unwrap();
     }
 
-    let output = source.run(&format!("backup {dir}/b"));
-    assert!(output.contains("copying a range again"), "{output}");
+    source.prints(&format!("backup {dir}/b"), "copying a range again");
 
     let target = cluster(1, "");
     target.run(&format!("restore {dir}/b"));
@@ -433,14 +430,13 @@ fn an_incremental_backup_needs_the_versions_that_its_barrier_keeps() {
     }
     site.stop(0);
     site.machines[0].config += "[pd.embedded]\ngc-life-time = \"10s\"\ngc-run-interval = \"10s\"\n";
-    site.restart(0);
-    site.until_serving(0);
+    site.restart_serving(0);
     site.until("GC has reached the barrier", || {
-        let safe_point = site.api("GET /gc/safepoint", &json!({}))["gc_safe_point"].as_u64();
+        let safe_point = site.get("/gc/safepoint")["gc_safe_point"].as_u64();
         safe_point >= Some(kept.unwrap() - 1)
     });
     let words = format!("backup {dir}/b --since {dir}/unkept");
-    assert_fails(&site, &words, "take a full backup");
+    site.fails(&words, "take a full backup");
     site.run(&format!(
         "backup {dir}/c --since {dir}/kept --keep-barrier 1h"
     ));

@@ -1,33 +1,29 @@
 //! What a backup holds: changes that leave no version, both kinds of keys, and old versions.
 
-use futures::SinkExt as _;
-use grpcio::WriteFlags;
-use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest, Pair, SSTMeta, WriteRequest};
-use kvproto::kvrpcpb::{Context, DeleteRangeRequest};
+use kvproto::import_sstpb::ImportSstClient;
+use kvproto::kvrpcpb::Context;
 use kvproto::pdpb::{GetRegionRequest, GetStoreRequest};
 use kvproto::tikvpb::TikvClient;
-use serde_json::json;
 
 use super::backup::{
-    Pairs, V1_TTL, assert_fails, cluster, directory, make_leader, pairs, raw_client, read,
-    read_raw, split, write,
+    Pairs, V1_TTL, cluster, directory, make_leader, pairs, raw_client, read, read_raw, split,
+    write, write_raw,
 };
 use super::site::Site;
+use crate::bulk::store::{ingest_request, pair, send_all, sst_meta, write_messages};
+use crate::change_feed::protocol::range_deletion;
+use crate::change_feed::request_header;
+use crate::router::encode;
 use crate::wire::{channel, pd_client_at};
-
-/// Every key here has seven bytes, and so one group in its encoding.
-fn encoded(key: &str) -> Vec<u8> {
-    [key.as_bytes(), b"\0\xfe"].concat()
-}
 
 /// Returns the store's address and the request context for the region of a transactional key.
 pub(super) fn route(site: &Site, key: &str) -> (String, Context) {
     let pd = pd_client_at(&site.machines[0].pd);
-    let header = pd.get_members(&Default::default()).unwrap().take_header();
+    let header = request_header(&pd);
 
     let mut request = GetRegionRequest::default();
-    request.mut_header().set_cluster_id(header.get_cluster_id());
-    request.set_region_key(encoded(key));
+    request.set_header(header.clone());
+    request.set_region_key(encode(key.as_bytes()));
     let mut found = pd.get_region(&request).unwrap();
 
     let mut context = Context::default();
@@ -36,7 +32,7 @@ pub(super) fn route(site: &Site, key: &str) -> (String, Context) {
     context.set_peer(found.take_leader());
 
     let mut request = GetStoreRequest::default();
-    request.mut_header().set_cluster_id(header.get_cluster_id());
+    request.set_header(header.clone());
     request.set_store_id(context.get_peer().get_store_id());
     let address = pd.get_store(&request).unwrap().take_store().take_address();
     (address, context)
@@ -48,35 +44,16 @@ fn ingest(site: &Site, commit_ts: u64, pairs: &Pairs) {
     let (address, context) = route(site, first_key);
     let importer = ImportSstClient::new(channel(&address));
 
-    let mut meta = SSTMeta::default();
-    meta.set_uuid(u128::from(commit_ts).to_be_bytes().to_vec());
-    meta.mut_range().set_start(encoded(first_key));
-    meta.mut_range().set_end(encoded(first_key));
-    meta.set_region_id(context.get_region_id());
-    meta.set_region_epoch(context.get_region_epoch().clone());
+    let mut meta = sst_meta(commit_ts.into(), &context);
+    meta.mut_range().set_start(encode(first_key.as_bytes()));
+    meta.mut_range().set_end(encode(first_key.as_bytes()));
 
-    let [mut header, mut batch] = <[WriteRequest; 2]>::default();
-    header.set_meta(meta);
-    batch.mut_batch().set_commit_ts(commit_ts);
-    for (key, value) in pairs {
-        let mut pair = Pair::default();
-        pair.set_key(key.as_bytes().to_vec());
-        pair.set_value(value.as_bytes().to_vec());
-        batch.mut_batch().mut_pairs().push(pair);
-    }
+    let pairs = Vec::from_iter(pairs.iter().map(|(key, value)| pair(key, value)));
+    let messages = write_messages(meta, commit_ts, pairs);
+    let staging = send_all(importer.write().unwrap(), messages);
+    let staged = site.runtime.block_on(staging);
 
-    let (mut sink, response) = importer.write().unwrap();
-    let staged = site.runtime.block_on(async {
-        for message in [header, batch] {
-            sink.send((message, WriteFlags::default())).await?;
-        }
-        sink.close().await?;
-        response.await
-    });
-
-    let mut request = MultiIngestRequest::default();
-    request.set_context(context);
-    request.set_ssts(staged.unwrap().metas);
+    let request = ingest_request(context, &staged.unwrap().metas);
     site.until("the files are ingested", || {
         let error = importer.multi_ingest(&request).unwrap().error.into_option();
         assert!(
@@ -90,10 +67,8 @@ fn ingest(site: &Site, commit_ts: u64, pairs: &Pairs) {
 fn delete_range(site: &Site, start: &str, end: &str) {
     let (address, context) = route(site, start);
 
-    let mut request = DeleteRangeRequest::default();
+    let mut request = range_deletion(start, end);
     request.set_context(context);
-    request.set_start_key(start.into());
-    request.set_end_key(end.into());
 
     let response = TikvClient::new(channel(&address)).kv_delete_range(&request);
     assert_eq!(response.unwrap(), Default::default());
@@ -130,9 +105,8 @@ fn chain_has_ingests_and_range_deletions_that_left_no_newer_version() {
     source.run(&format!("backup {dir}/2 --since {dir}/1"));
 
     let target = cluster(1, "");
-    let output = target.run(&format!("restore {dir}/0 {dir}/1 {dir}/2"));
+    target.restore(&format!("{dir}/0 {dir}/1 {dir}/2"));
     assert_eq!(read(&target), read(&source));
-    assert!(output.contains("the checksum matches"), "{output}");
 
     // Only the regions with such changes were copied whole.
     let described = |number: usize| source.json(&format!("backup verify {dir}/{number}"));
@@ -148,8 +122,7 @@ fn chain_lacks_the_write_that_a_recovery_has_lost() {
     let mut source = Site::new(1, 3);
     source.start(0, "");
     for number in 1..=3 {
-        source.start(number, &format!("--pd-endpoints {}", source.machines[0].pd));
-        source.until_serving(number);
+        source.start_serving(number, &format!("--pd-endpoints {}", source.machines[0].pd));
     }
     source.until_healthy();
 
@@ -177,9 +150,8 @@ fn chain_lacks_the_write_that_a_recovery_has_lost() {
     source.run(&format!("backup {dir}/1 --since {dir}/0"));
 
     let target = cluster(1, "");
-    let output = target.run(&format!("restore {dir}/0 {dir}/1"));
+    target.restore(&format!("{dir}/0 {dir}/1"));
     assert_eq!(read(&target), kept);
-    assert!(output.contains("the checksum matches"), "{output}");
 
     // A watch and the log have seen the lost write too.
     let (code, output) = source.ctl(&format!("watch --after {position} --until now"));
@@ -207,8 +179,7 @@ fn one_backup_has_transactional_and_raw_keys_of_api_v1() {
     source.run(&format!("backup {dir}/1 --since {dir}/0"));
 
     let target = cluster(1, "");
-    let output = target.run(&format!("restore {dir}/0 {dir}/1"));
-    assert!(output.contains("the checksum matches"), "{output}");
+    target.restore(&format!("{dir}/0 {dir}/1"));
     assert_eq!(read(&target), transactional);
     assert_eq!(
         target.run("raw scan raw rax"),
@@ -217,8 +188,7 @@ fn one_backup_has_transactional_and_raw_keys_of_api_v1() {
 
     let full = source.json(&format!("backup verify {dir}/0"));
     assert_eq!(full["kinds"]["raw"]["pairs"], 2);
-    let output = source.run(&format!("backup {dir}/txn --txn"));
-    assert!(output.contains("left out: any raw keys"), "{output}");
+    source.prints(&format!("backup {dir}/txn --txn"), "left out: any raw keys");
 }
 
 #[test]
@@ -237,11 +207,10 @@ fn keys_of_one_kind_do_not_disturb_a_restore_of_the_other() {
     let target = cluster(1, "");
     target.run("raw put raw2 2");
     target.run(&format!("restore {dir}/txn"));
-    assert_fails(&target, &format!("restore {dir}/raw"), "is not empty");
+    target.fails(&format!("restore {dir}/raw"), "is not empty");
 
     target.run("raw delete raw2");
-    let output = target.run(&format!("restore {dir}/raw"));
-    assert!(output.contains("the checksum matches"), "{output}");
+    target.restore(&format!("{dir}/raw"));
     assert_eq!(read(&target), transactional);
 }
 
@@ -253,15 +222,10 @@ fn kind_without_keys_counts_as_backed_up() {
 
     site.run(&format!("backup {dir}/all"));
 
-    let is_published = |line: &str| {
-        let name = "pd_backup_last_success_timestamp_seconds{type=\"raw\"} ";
-        line.strip_prefix(name)
-            .is_some_and(|seconds| seconds != "0")
-    };
+    let series = r#"pd_backup_last_success_timestamp_seconds{type="raw"}"#;
     site.until("the raw keys have a time", || {
         site.ctl("status");
-        let (_, metrics) = site.http(&site.machines[0].status, "GET /metrics", "");
-        metrics.lines().any(is_published)
+        site.metric(0, series).is_some_and(|seconds| seconds != 0)
     });
 }
 
@@ -270,11 +234,7 @@ fn raw_cluster_needs_no_flag_and_what_is_left_out_is_named() {
     let source = cluster(1, "");
     let (_dir, dir) = directory();
     let expected = pairs(100, 1);
-    let client = raw_client(&source, "");
-    source
-        .runtime
-        .block_on(client.batch_put(expected.clone()))
-        .unwrap();
+    write_raw(&source, "", &expected);
 
     let region_id = source.region_id("key0050");
     source.run(&format!(
@@ -286,16 +246,15 @@ fn raw_cluster_needs_no_flag_and_what_is_left_out_is_named() {
     target.run(&format!("restore {dir}/all"));
     assert_eq!(read_raw(&target, ""), expected);
 
-    let other_cf = client.with_cf(tikv_client::ColumnFamily::Write);
+    let other_cf = raw_client(&source, "").with_cf(tikv_client::ColumnFamily::Write);
     source
         .runtime
         .block_on(other_cf.put("other".to_owned(), "1"))
         .unwrap();
-    assert_fails(&source, &format!("backup {dir}/more"), "no backup can hold");
-    let output = source.run(&format!("backup {dir}/more --raw"));
-    assert!(
-        output.contains("the raw keys in the column family write"),
-        "{output}"
+    source.fails(&format!("backup {dir}/more"), "no backup can hold");
+    source.prints(
+        &format!("backup {dir}/more --raw"),
+        "the raw keys in the column family write",
     );
 }
 
@@ -305,16 +264,11 @@ fn empty_or_narrow_backup_is_not_one_of_the_cluster() {
     let (_dir, dir) = directory();
     site.run("raw put user/1 a");
 
-    assert_fails(
-        &site,
+    site.fails(
         &format!("backup {dir}/typo --raw --prefix usr/"),
         "--allow-empty",
     );
-    assert_fails(
-        &site,
-        &format!("backup verify {dir}/typo"),
-        "no complete backup",
-    );
+    site.fails(&format!("backup verify {dir}/typo"), "no complete backup");
     site.run(&format!("backup {dir}/typo --prefix usr/ --allow-empty"));
     site.run(&format!("backup {dir}/users --prefix user/"));
 
@@ -322,7 +276,7 @@ fn empty_or_narrow_backup_is_not_one_of_the_cluster() {
     let mut metrics = String::new();
     site.until("each range has a metric", || {
         site.ctl("status");
-        metrics = site.http(&site.machines[0].status, "GET /metrics", "").1;
+        metrics = site.metrics(0);
         metrics.matches(scoped).count() == 2
     });
     assert!(metrics.contains("pd_backup_last_success_timestamp_seconds{type=\"raw\"} 0\n"));
@@ -337,7 +291,7 @@ fn kept_barrier_outlasts_the_incremental_backups_that_use_it() {
     let sunday = site.json(&format!("backup {dir}/sunday --keep-barrier 168h"))["end-ts"].clone();
     site.run(&format!("backup {dir}/monday --since {dir}/sunday"));
 
-    let listing = site.api("GET /gc/safepoint", &json!({}));
+    let listing = site.get("/gc/safepoint");
     let mut barriers = listing["service_gc_safe_points"].as_array().unwrap().iter();
     let id = format!("tikv-ctl-since-{sunday}");
     assert!(

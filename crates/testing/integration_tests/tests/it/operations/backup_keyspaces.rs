@@ -3,12 +3,13 @@
 use kvproto::pdpb::{AdvanceTxnSafePointRequest, DeleteGCBarrierRequest};
 use serde_json::{Value, json};
 
-use super::backup::{V2, assert_fails, cluster, directory};
+use super::backup::{cluster, directory};
 use super::site::Site;
+use crate::change_feed::{API_V2, request_header};
 use crate::wire::pd_client_at;
 
 /// Returns the id.
-fn create_keyspace(site: &Site, definition: &Value) -> u64 {
+pub(super) fn create_keyspace(site: &Site, definition: &Value) -> u64 {
     let pd = &site.machines[0].pd;
     let (code, body) = site.http(pd, "POST /pd/api/v2/keyspaces", &definition.to_string());
     assert_eq!(code, 200, "{body}");
@@ -35,7 +36,7 @@ fn contents(site: &Site, name: &str) -> String {
 
 /// Starts a cluster with the keyspaces `shop` and `billing`, which have different pairs.
 fn source() -> Site {
-    let site = cluster(1, V2);
+    let site = cluster(1, API_V2);
 
     for name in ["shop", "billing"] {
         create_keyspace(&site, &json!({"name": name, "config": {"owner": name}}));
@@ -55,7 +56,7 @@ fn keyspaces_are_matched_by_name_and_created_if_they_are_missing() {
     source.run(&format!("backup {dir}/all"));
 
     // `billing` gets the id that `shop` has in the backup.
-    let target = cluster(1, V2);
+    let target = cluster(1, API_V2);
     create_keyspace(&target, &json!({"name": "billing"}));
     let output = target.run(&format!("restore {dir}/all"));
 
@@ -70,13 +71,11 @@ fn keyspaces_are_matched_by_name_and_created_if_they_are_missing() {
         "--keyspace copy restore {dir}/all --from-keyspace shop"
     ));
     assert_eq!(contents(&target, "copy"), contents(&source, "shop"));
-    assert_fails(
-        &target,
+    target.fails(
         &format!("--keyspace shop restore {dir}/all"),
         "is not empty",
     );
-    assert_fails(
-        &target,
+    target.fails(
         &format!("--keyspace other restore {dir}/all"),
         "no keyspace other",
     );
@@ -96,12 +95,11 @@ fn copy_of_an_archived_keyspace_can_be_read_and_needs_a_valid_name() {
     site.run(&format!("backup {dir}/all"));
 
     let restore_as = |name| format!("--keyspace {name} restore {dir}/all --from-keyspace shop");
-    let output = site.run(&restore_as("rescued"));
-    assert!(output.contains(": 2 pairs"), "{output}");
+    site.prints(&restore_as("rescued"), ": 2 pairs");
     assert_eq!(contents(&site, "rescued"), expected);
 
-    assert_fails(&site, &restore_as("bad!"), "the restore has failed");
-    assert_fails(&site, "restore --abandon", "no unfinished restore");
+    site.fails(&restore_as("bad!"), "the restore has failed");
+    site.fails("restore --abandon", "no unfinished restore");
 }
 
 #[test]
@@ -111,11 +109,10 @@ fn id_that_has_data_goes_to_a_new_name_only_on_request() {
     source.run(&format!("backup {dir}/all"));
 
     // As after the loss of PD's data, the target has data of ids that PD does not know.
-    let target = cluster(1, V2);
+    let target = cluster(1, API_V2);
     target.run(&format!("restore {dir}/all --keep-keyspace-ids"));
     target.run(&format!("backup {dir}/unnamed"));
-    assert_fails(
-        &source,
+    source.fails(
         &format!("restore {dir}/unnamed --overwrite"),
         "--keep-keyspace-ids",
     );
@@ -129,21 +126,17 @@ fn id_that_has_data_goes_to_a_new_name_only_on_request() {
 
 #[test]
 fn kept_barrier_holds_in_a_keyspace_with_its_own_gc() {
-    let site = cluster(1, V2);
+    let site = cluster(1, API_V2);
     let (_dir, dir) = directory();
     let config = json!({"gc_management_type": "keyspace_level"});
     let id = create_keyspace(&site, &json!({"name": "own", "config": config}));
     site.run("--keyspace own txn put a 1");
 
     let pd = pd_client_at(&site.machines[0].pd);
-    let cluster_id = pd
-        .get_members(&Default::default())
-        .unwrap()
-        .get_header()
-        .get_cluster_id();
+    let header = request_header(&pd);
     let advance_safe_point = || {
         let mut request = AdvanceTxnSafePointRequest::default();
-        request.mut_header().set_cluster_id(cluster_id);
+        request.set_header(header.clone());
         request.mut_keyspace_scope().set_keyspace_id(id as u32);
         request.set_target(site.timestamp());
         pd.advance_txn_safe_point(&request)
@@ -164,7 +157,7 @@ fn kept_barrier_holds_in_a_keyspace_with_its_own_gc() {
 
         // Nothing but the next backup's barrier must be left.
         let mut request = DeleteGCBarrierRequest::default();
-        request.mut_header().set_cluster_id(cluster_id);
+        request.set_header(header.clone());
         request.mut_keyspace_scope().set_keyspace_id(id as u32);
         request.set_barrier_id(format!("tikv-ctl-since-{ts}"));
         pd.delete_gc_barrier(&request).unwrap();

@@ -3,11 +3,13 @@
 use kvproto::kvrpcpb::{CommitRequest, PrewriteRequest};
 use kvproto::tikvpb::TikvClient;
 use test_case::test_case;
+use test_tools::requests::{self, put};
 
 use super::backup::{Pairs, cluster, directory, pairs, read};
 use super::backup_chains::route;
 use super::site::Site;
-use crate::wire::{channel, put};
+use crate::change_feed::protocol::assert_done;
+use crate::wire::channel;
 
 /// How far a client has got before it crashed.
 #[derive(Clone, Copy, PartialEq)]
@@ -21,42 +23,27 @@ fn write_and_crash(site: &Site, pairs: &Pairs, crash: Crash) {
     let (address, context) = route(site, primary);
     let store = TikvClient::new(channel(&address));
 
-    let mut prewrite = PrewriteRequest::default();
+    let start_ts = site.timestamp();
+    let puts = pairs.iter().map(|(key, value)| put(key, value));
+    let mut prewrite = requests::prewrite(puts, start_ts);
     prewrite.set_context(context.clone());
-    prewrite.set_start_version(site.timestamp());
-    prewrite.set_primary_lock(primary.clone().into_bytes());
     prewrite.set_lock_ttl(1);
-    for (key, value) in pairs {
-        let mutation = put(key.as_bytes(), value.as_bytes());
-        prewrite.mut_mutations().push(mutation);
-    }
 
-    let response = store.kv_prewrite(&prewrite).unwrap();
-    assert!(
-        response.get_errors().is_empty() && !response.has_region_error(),
-        "{response:?}"
-    );
+    assert_done::<PrewriteRequest>(store.kv_prewrite(&prewrite).unwrap());
 
     if crash == Crash::AfterPrewrite {
         return;
     }
 
-    let mut commit = CommitRequest::default();
+    let mut commit = requests::commit([primary], start_ts, site.timestamp());
     commit.set_context(context);
-    commit.set_start_version(prewrite.get_start_version());
-    commit.set_commit_version(site.timestamp());
-    commit.mut_keys().push(primary.clone().into_bytes());
 
-    let response = store.kv_commit(&commit).unwrap();
-    assert!(
-        !response.has_error() && !response.has_region_error(),
-        "{response:?}"
-    );
+    assert_done::<CommitRequest>(store.kv_commit(&commit).unwrap());
 }
 
 /// Returns how many requests of an RPC the first server has served.
 fn request_count(site: &Site, rpc: &str) -> u64 {
-    let (_, metrics) = site.http(&site.machines[0].status, "GET /metrics", "");
+    let metrics = site.metrics(0);
     let label = format!("type=\"{rpc}\"");
 
     metrics

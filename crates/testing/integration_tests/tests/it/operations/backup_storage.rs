@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::json;
 use test_tools::object_server::{ObjectServer, Response};
 
-use super::backup::{assert_fails, cluster, directory, pairs, read, spawn_ctl, write};
+use super::backup::{cluster, directory, pairs, read, spawn_ctl, write};
 
 pub(super) fn s3_url(server: &ObjectServer) -> String {
     let endpoint = server.endpoint();
@@ -89,7 +89,7 @@ fn damaged_object_is_found_before_the_target_changes() {
         server.put(&path, damaged);
 
         let restore = format!("restore {} --overwrite", s3_url(&server));
-        assert_fails(&site, &restore, "nothing was changed");
+        site.fails(&restore, "nothing was changed");
         assert_eq!(read(&site), live);
     }
 }

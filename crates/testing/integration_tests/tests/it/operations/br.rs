@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::backup::{
-    V2, assert_fails, cluster, directory, pairs, raw_client, read, read_raw, split, write,
-};
-use super::site::Site;
+use super::backup::{cluster, directory, pairs, read, read_raw, split, write, write_raw};
+use super::site::{Site, output_of};
+use crate::change_feed::API_V2;
 
 /// Runs BR on a cluster, with the storage and the log in `dir`.
 fn run_br(program: &Path, site: &Site, dir: &str, words: &str) {
@@ -16,8 +15,7 @@ fn run_br(program: &Path, site: &Site, dir: &str, words: &str) {
     command.args(["--storage", &format!("local://{dir}/backup")]);
     command.args(["--log-file", &format!("{dir}/br.log")]);
 
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "br {words}: {output:?}");
+    output_of(&mut command);
 }
 
 fn source_with_transactions() -> Site {
@@ -52,11 +50,7 @@ fn br_restores_our_backup_of_raw_keys() {
     let expected = pairs(600, 1);
 
     let source = cluster(1, "");
-    let client = raw_client(&source, "");
-    source
-        .runtime
-        .block_on(client.batch_put(expected.clone()))
-        .unwrap();
+    write_raw(&source, "", &expected);
     source.run(&format!("backup {dir}/backup"));
 
     let target = cluster(1, "");
@@ -79,9 +73,8 @@ fn we_restore_a_transactional_backup_of_br() {
     run_br(&br, &source, &dir, "backup txn");
 
     let target = cluster(1, "");
-    let output = target.run(&format!("restore {dir}/backup"));
+    target.restore(&format!("{dir}/backup"));
     assert_eq!(read(&target), read(&source));
-    assert!(output.contains("the checksum matches"), "{output}");
 }
 
 #[test]
@@ -92,7 +85,7 @@ fn we_restore_a_backup_of_br_under_api_v2_only_by_keyspace_ids() {
     let (_dir, dir) = directory();
     let export = |site: &Site| site.run("--keyspace DEFAULT export - --format csv");
 
-    let source = cluster(1, V2);
+    let source = cluster(1, API_V2);
     source.run(&format!(
         "--keyspace DEFAULT txn put long {}",
         "v".repeat(400)
@@ -100,9 +93,9 @@ fn we_restore_a_backup_of_br_under_api_v2_only_by_keyspace_ids() {
     source.run("--keyspace DEFAULT txn put short v");
     run_br(&br, &source, &dir, "backup txn");
 
-    let target = cluster(1, V2);
+    let target = cluster(1, API_V2);
     let restore = format!("restore {dir}/backup");
-    assert_fails(&target, &restore, "--keep-keyspace-ids");
+    target.fails(&restore, "--keep-keyspace-ids");
 
     target.run(&format!("{restore} --keep-keyspace-ids"));
     assert_eq!(export(&target), export(&source));

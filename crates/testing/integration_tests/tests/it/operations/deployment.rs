@@ -1,11 +1,8 @@
 //! Servers in a managed environment: proxy variables, and a read-only configuration file.
 
-use std::process::Command;
+use test_cluster::free_address;
 
-use test_cluster::{binaries, free_address};
-
-use super::site::Site;
-use crate::failures::text;
+use super::site::{Site, ctl_command, output_of};
 
 #[test]
 fn cluster_traffic_ignores_proxy_variables() {
@@ -18,22 +15,17 @@ fn cluster_traffic_ignores_proxy_variables() {
     ];
     let mut site = Site::new(0, 1);
     site.machines[0].environment = environment.clone();
-    site.start(0, "");
-    site.until_serving(0);
+    site.start_serving(0, "");
 
     for subcommand in ["store", "members"] {
-        let mut ctl = Command::new(binaries::tikv_ctl().unwrap());
-        ctl.args(["--pd", &site.machines[0].pd, subcommand]);
-        let output = ctl.envs(environment.clone()).output().unwrap();
-        assert!(output.status.success(), "{}", text(&output));
+        let mut ctl = ctl_command(&site.machines[0].pd, subcommand);
+        output_of(ctl.envs(environment.clone()));
     }
 }
 
 #[test]
 fn config_change_can_leave_the_file_alone() {
-    let mut site = Site::new(0, 1);
-    site.start(0, "");
-    site.until_serving(0);
+    let site = Site::with_first_of(1);
 
     site.run("config set --no-persist log.level=error");
 

@@ -39,16 +39,12 @@ fn writes_continue_under_a_new_pd_leader() {
             flags.push(join.clone());
         }
 
-        site.start(number, &flags.join(" "));
-        site.until_serving(number);
+        site.start_serving(number, &flags.join(" "));
     }
     site.until_healthy();
 
     let leader_url = format!("http://{}", by_name(&site.machines[leader].pd));
-    assert_eq!(
-        site.api("GET /leader", &().into())["client_urls"][0],
-        leader_url
-    );
+    assert_eq!(site.get("/leader")["client_urls"][0], leader_url);
 
     fs::write(outage_flag, "").unwrap();
     site.kill(leader);

@@ -3,7 +3,7 @@
 use runtime::Clock;
 use test_case::test_case;
 
-use super::backup::{assert_fails, directory};
+use super::backup::directory;
 use super::old_copy::{ONLY_PD, ONLY_STORE, copy_pd, restore_copy, start_pd_and_store, take_copy};
 use super::site::Site;
 use super::unapplied_log::LOGICAL_BITS;
@@ -12,11 +12,7 @@ const RESET_EXIT_CODE: i32 = 4;
 
 #[track_caller]
 fn assert_past_is_gone(site: &Site, ts: u64) {
-    assert_fails(
-        site,
-        &format!("txn get c/1 --at {ts}"),
-        "no longer has that past",
-    );
+    site.fails(&format!("txn get c/1 --at {ts}"), "no longer has that past");
 
     let (code, output) = site.ctl(&format!(
         "watch --prefix c/ --after {ts} --until {}",
@@ -65,10 +61,7 @@ fn range_deletion_that_pd_forgets_still_ends_the_past(loss: PdLoss) {
             site.wipe(ONLY_PD);
             site.restart(ONLY_PD);
             site.until_logged(ONLY_PD, "PD server started");
-            site.run(&format!(
-                "recover --yes --stores {}",
-                site.machines[ONLY_STORE].status
-            ));
+            site.run(&site.recover_from(&[ONLY_STORE]));
         }
     }
 
@@ -85,8 +78,7 @@ fn copy_of_the_only_store_begins_a_new_history_in_the_log() {
 
     site.stop(ONLY_STORE);
     take_copy(&site, ONLY_STORE);
-    site.restart(ONLY_STORE);
-    site.until_serving(ONLY_STORE);
+    site.restart_serving(ONLY_STORE);
 
     site.run("txn put c/1 abandoned");
     let abandoned = site.timestamp();
@@ -98,8 +90,7 @@ fn copy_of_the_only_store_begins_a_new_history_in_the_log() {
     assert!(differences_from(&site, abandoned).contains("change 0"));
 
     restore_copy(&mut site, ONLY_STORE);
-    site.restart(ONLY_STORE);
-    site.until_serving(ONLY_STORE);
+    site.restart_serving(ONLY_STORE);
 
     assert_past_is_gone(&site, abandoned);
     assert!(differences_from(&site, site.timestamp()).contains("change 0"));

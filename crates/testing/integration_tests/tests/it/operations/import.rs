@@ -3,9 +3,10 @@
 use test_case::test_case;
 
 use super::backup::{
-    Pairs, V1_TTL, V2, assert_fails, cluster, directory, pairs, raw_client, read, read_raw,
-    region_of, split,
+    Pairs, V1_TTL, cluster, directory, keyspace_flag, move_leader, pairs, raw_client, read,
+    read_raw, split,
 };
+use crate::change_feed::API_V2;
 
 fn csv(pairs: &Pairs) -> String {
     let lines = pairs.iter().rev().map(|(k, v)| format!("{k},{v}\n"));
@@ -26,10 +27,7 @@ fn imported_pairs_are_on_every_replica_after_all_servers_are_killed() {
     for number in 0..3 {
         site.until_healthy();
         for key in ["key0000", "key1000"] {
-            let (region, store) = (region_of(&site, key).unwrap(), site.store_id(number));
-            site.until("the store leads", || {
-                site.ctl(&format!("transfer-leader {region} {store}")).0 == 0
-            });
+            move_leader(&site, key, number);
         }
         assert_eq!(read(&site), expected);
     }
@@ -45,14 +43,10 @@ fn imported_pairs_are_on_every_replica_after_all_servers_are_killed() {
 
 #[test_case(""; "v1")]
 #[test_case(V1_TTL; "v1 with ttl")]
-#[test_case(V2; "v2")]
+#[test_case(API_V2; "v2")]
 fn raw_pairs_are_imported_and_exported(config: &str) {
     let (site, (_dir, dir), expected) = (cluster(1, config), directory(), pairs(100, 2));
-    let keyspace = if config == V2 {
-        "--keyspace DEFAULT "
-    } else {
-        ""
-    };
+    let keyspace = keyspace_flag(config);
     std::fs::write(format!("{dir}/a.csv"), csv(&expected)).unwrap();
     site.run(&format!("{keyspace}import {dir}/a.csv --raw"));
     assert_eq!(read_raw(&site, config), expected);
@@ -72,12 +66,12 @@ fn raw_pairs_are_imported_and_exported(config: &str) {
 }
 
 #[test_case(""; "v1")]
-#[test_case(V2; "v2")]
+#[test_case(API_V2; "v2")]
 fn ascending_file_is_imported_across_regions_and_a_late_unsorted_row_is_not_lost(config: &str) {
     let site = cluster(1, config);
     let (_dir, dir) = directory();
     let keyspace = match config {
-        V2 => "--keyspace DEFAULT ",
+        API_V2 => "--keyspace DEFAULT ",
         _ => {
             split(&site, "key1000");
             ""
@@ -88,8 +82,10 @@ fn ascending_file_is_imported_across_regions_and_a_late_unsorted_row_is_not_lost
         let file = format!("{dir}/a.csv");
         std::fs::write(&file, format!("\u{feff}key,value\n{}", lines.concat())).unwrap();
 
-        let output = site.run(&format!("{keyspace}import {file} --overwrite"));
-        assert!(output.contains("the checksum matches"), "{output}");
+        site.prints(
+            &format!("{keyspace}import {file} --overwrite"),
+            "the checksum matches",
+        );
         site.run(&format!("{keyspace}export - --format csv"))
     };
     let lines_of = |pairs: &Pairs| -> Vec<String> {
@@ -113,13 +109,13 @@ fn a_bad_line_or_existing_data_changes_nothing() {
     let (site, (_dir, dir)) = (cluster(1, ""), directory());
     let (file, import) = (format!("{dir}/a.csv"), format!("import {dir}/a.csv"));
     std::fs::write(&file, "a,1\n\nb,2,3\n").unwrap();
-    assert_fails(&site, &import, "line 3");
+    site.fails(&import, "line 3");
     assert_eq!(read(&site), Pairs::new());
 
     site.run("txn put b mine");
     std::fs::write(&file, "a,1\nc,2\n").unwrap();
-    assert_fails(&site, &import, "is not empty");
-    assert_fails(&site, &format!("export {file}"), "exists");
+    site.fails(&import, "is not empty");
+    site.fails(&format!("export {file}"), "exists");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "a,1\nc,2\n");
     assert_eq!(Vec::from_iter(read(&site).values()), ["mine"]);
 }

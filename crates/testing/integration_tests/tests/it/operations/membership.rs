@@ -5,14 +5,13 @@ use std::process::Command;
 use test_case::test_case;
 use test_cluster::binaries;
 
-use super::site::{Site, ctl};
+use super::site::{Site, assert_exit, ctl};
 use crate::failures::text;
+use crate::pages::blocks;
 
 #[test]
 fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
-    let mut site = Site::new(0, 3);
-    site.start(0, "");
-    site.until_serving(0);
+    let mut site = Site::with_first_of(3);
     site.write("1");
     let (join, taken) = (
         format!("--join {}", site.machines[0].pd),
@@ -24,8 +23,7 @@ fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
         "duplicated store address",
     );
     // The data of another cluster.
-    site.start(2, "");
-    site.until_serving(2);
+    site.start_serving(2, "");
     site.kill(2);
     std::fs::remove_dir_all(site.machines[2].dir.join("pd")).unwrap();
     site.assert_rejected(2, &join, "but PD belongs to cluster");
@@ -33,10 +31,9 @@ fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
     site.assert_values("1");
 
     site.wipe(1);
-    site.start(1, &join);
-    site.until_serving(1);
+    site.start_serving(1, &join);
     site.until("the second server has copies", || {
-        let regions = site.api("GET /regions", &().into());
+        let regions = site.get("/regions");
         regions["regions"]
             .as_array()
             .unwrap()
@@ -54,9 +51,7 @@ fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
 
 #[test]
 fn a_server_with_other_shared_settings_is_rejected() {
-    let mut site = Site::new(0, 2);
-    site.start(0, "");
-    site.until_serving(0);
+    let mut site = Site::with_first_of(2);
     let join = format!("--join {}", site.machines[0].pd);
     for (config, cause) in [
         (
@@ -88,8 +83,7 @@ fn a_server_with_other_shared_settings_is_rejected() {
         assert_eq!(site.json(listed).as_array().map(Vec::len), Some(1));
     }
     site.machines[1].config.clear();
-    site.restart(1);
-    site.until_serving(1);
+    site.restart_serving(1);
 }
 
 #[test]
@@ -104,8 +98,7 @@ fn one_command_line_founds_the_cluster_and_brings_a_wiped_server_back() {
     site.write("1");
 
     let (id, addr) = (site.store_id(0), site.machines[0].addr.clone());
-    let (code, output) = site.ctl(&format!("decommission --destroyed {id}"));
-    assert!(code == 1 && output.contains("stop it first"), "{output}");
+    site.fails(&format!("decommission --destroyed {id}"), "stop it first");
     site.wipe(0);
     site.assert_rejected(
         0,
@@ -113,8 +106,7 @@ fn one_command_line_founds_the_cluster_and_brings_a_wiped_server_back() {
         &format!("tikv-ctl decommission --destroyed {id}"),
     );
     site.run(&format!("decommission --destroyed {addr}"));
-    site.restart(0);
-    site.until_serving(0);
+    site.restart_serving(0);
     site.until_healthy();
     assert_eq!(site.members("answers"), [0, 1, 2]);
     site.kill(1);
@@ -136,8 +128,7 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
 
     site.start(0, &flags);
     site.until_logged(0, REMINDER);
-    let (code, output) = ctl(&all, "init --wait 0s", "");
-    assert!(code == 1 && output.contains("no response from"), "{output}");
+    assert_exit(ctl(&all, "init --wait 0s", ""), 1, "no response from");
 
     (1..3).for_each(|number| site.start(number, &flags));
     assert!(site.run("init").contains("founded cluster"));
@@ -165,8 +156,7 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
         site.machines[0].log().lines().any(reaches_all)
     });
 
-    let (code, output) = site.ctl("init --not-after 2020-01-01T00:00:00Z");
-    assert!(code == 1 && output.contains("may have lost"), "{output}");
+    site.fails("init --not-after 2020-01-01T00:00:00Z", "may have lost");
 
     for machine in &site.machines {
         let (_, body) = site.http(&machine.pd, "GET /pd/api/v1/member/self", "");
@@ -183,15 +173,13 @@ fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
     (0..3).for_each(|number| site.start(number, &flags));
     site.run("init");
     site.until_healthy();
-    site.start(3, &flags);
-    site.until_serving(3);
+    site.start_serving(3, &flags);
 
     (0..3).for_each(|number| site.wipe(number));
     (0..3).for_each(|number| site.restart(number));
     site.until_logged(0, "servers of an existing cluster look for PD here");
 
-    let (code, output) = ctl(&founders, "init", "");
-    assert!(code == 1 && output.contains("tikv-ctl recover"), "{output}");
+    assert_exit(ctl(&founders, "init", ""), 1, "tikv-ctl recover");
 
     let (status, body) = site.http(&site.machines[0].pd, "POST /pd/api/v1/admin/init", "");
     assert_eq!(status, 400, "{body}");
@@ -209,11 +197,9 @@ fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
 
 #[test]
 fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     site.wipe(0);
-    site.restart(0);
-    site.until_serving(0);
+    site.restart_serving(0);
     for members in [0..3, 1..3, 0..1] {
         let pd = site.pd_list(members);
         site.until(&format!("{pd} names both clusters"), || {
@@ -230,22 +216,19 @@ fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
     });
     // A restarting server skips the newer cluster.
     site.stop(1);
-    site.restart(1);
-    site.until_serving(1);
+    site.restart_serving(1);
 }
 
 #[test]
 fn all_machines_are_replaced_with_decommission_alone() {
-    let mut site = Site::new(0, 6);
-    site.start_joined(6);
+    let mut site = Site::joined(6);
     for old in 0..3 {
-        let output = site.run(&format!("decommission {}", site.machines[old].addr));
-        assert!(output.contains("can be stopped"), "{output}");
-        assert!(!site.members("answers").contains(&old));
-        assert_eq!(
-            site.http(&site.machines[old].status, "GET /ready", "").0,
-            500
+        site.prints(
+            &format!("decommission {}", site.machines[old].addr),
+            "can be stopped",
         );
+        assert!(!site.members("answers").contains(&old));
+        assert_eq!(site.ready_code(old), 500);
         site.kill(old);
         site.assert_values("1");
     }
@@ -275,8 +258,7 @@ fn one_of_two_servers_is_decommissioned(leaving: usize) {
 
 #[test]
 fn any_addresses_may_change() {
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     let changes: [fn(&mut Site); 3] = [
         |site| site.machines.iter_mut().for_each(|it| it.readdress()),
         |site| site.machines[1..].iter_mut().for_each(|it| it.readdress()),
@@ -301,8 +283,7 @@ fn any_addresses_may_change() {
 
 #[test]
 fn a_server_without_a_member_finds_pd_after_all_members_have_moved() {
-    let mut site = Site::new(0, 4);
-    site.start_joined(4);
+    let mut site = Site::joined(4);
     (0..4).for_each(|it| site.kill(it));
     site.machines[..3].iter_mut().for_each(|it| it.readdress());
     site.restart(3);
@@ -317,11 +298,11 @@ fn pd_servers_start_from_an_initial_cluster_and_grow_beyond_three() {
     let named = (0..3).map(|it| format!("pd{it}=http://{}", site.machines[it].peer));
     let flags = format!("--initial-cluster {}", named.collect::<Vec<_>>().join(","));
     (0..3).for_each(|it| site.start(it, &flags));
-    site.until("three members", || site.members("answers") == [0, 1, 2]);
+    site.until_members(&[0, 1, 2]);
     let before = site.timestamp();
     site.assert_rejected(3, &flags, "does not list this member");
     site.start(3, &format!("--join http://{}", site.machines[0].pd));
-    site.until("four members", || site.members("answers") == [0, 1, 2, 3]);
+    site.until_members(&[0, 1, 2, 3]);
 
     // An empty member founds nothing.
     site.wipe(0);
@@ -331,26 +312,22 @@ fn pd_servers_start_from_an_initial_cluster_and_grow_beyond_three() {
     site.restart(0);
     site.stop(1);
     site.restart(1);
-    site.until("four members again", || {
-        site.members("answers") == [0, 1, 2, 3]
-    });
+    site.until_members(&[0, 1, 2, 3]);
     assert!(site.timestamp() > before);
 }
 
 #[test]
 fn a_server_waits_for_pd_and_remembers_its_addresses() {
-    let mut site = Site::new(0, 4);
-    site.start_joined(4);
+    let mut site = Site::joined(4);
     site.kill(0);
     site.kill(3);
-    site.restart(3);
-    site.until_serving(3);
+    site.restart_serving(3);
 
     (1..4).for_each(|it| site.kill(it));
     site.restart(2);
     site.until_logged(2, "waiting for other PD members");
     site.until_logged(2, &site.machines[1].pd);
-    assert_eq!(site.http(&site.machines[2].status, "GET /ready", "").0, 500);
+    assert_eq!(site.ready_code(2), 500);
     // The fourth warning comes more than 30 s after the start.
     site.until("it goes on waiting", || {
         site.machines[2]
@@ -372,7 +349,7 @@ fn zones_from_the_file_spread_replicas_and_pd_members() {
         );
     }
     site.start_joined(5);
-    let settings = site.api("GET /config", &().into());
+    let settings = site.get("/config");
     assert_eq!(settings["schedule"]["max-store-down-time"], "1h");
     site.until_healthy();
     (0..3).for_each(|it| site.kill(it));
@@ -385,23 +362,18 @@ fn names_are_resolved_by_the_system() {
     let mut site = Site::new(0, 1);
     // Only `getaddrinfo` knows this short form of 127.0.0.1.
     let name = site.machines[0].pd.replace("127.0.0.1", "127.1");
-    site.start(0, &format!("--advertise-pd-addr {name}"));
-    site.until_serving(0);
+    site.start_serving(0, &format!("--advertise-pd-addr {name}"));
     assert_eq!(ctl(&name, "timestamp", "").0, 0);
 }
 
 #[test]
 fn documented_deployment_commands_are_valid() {
     const PAGE: &str = include_str!("../../../../../../docs/operate/deployment.md");
-    let blocks = |language: &str| {
-        let blocks = PAGE.split("```").filter_map(|it| it.strip_prefix(language));
-        blocks.map(str::trim).collect::<Vec<_>>()
-    };
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("tikv.toml"), blocks("toml\n")[0]).unwrap();
-    assert_eq!(blocks("sh\n").len(), 3);
-    for line in blocks("sh\n") {
-        let (program, flags) = line.split_once(' ').unwrap();
+    std::fs::write(dir.path().join("tikv.toml"), blocks(PAGE, "toml")[0]).unwrap();
+    assert_eq!(blocks(PAGE, "sh").len(), 3);
+    for line in blocks(PAGE, "sh") {
+        let (program, flags) = line.trim().split_once(' ').unwrap();
         let mut command = Command::new(binaries::tikv_server().unwrap().with_file_name(program));
         let output = command
             .current_dir(&dir)
@@ -419,14 +391,12 @@ fn documented_deployment_commands_are_valid() {
 /// The last, optional step of `docs/start/coming-from-tikv.md`.
 #[test]
 fn embedded_members_replace_separate_ones_while_the_cluster_serves() {
-    let mut site = Site::new(3, 3);
-    site.start_separate();
+    let mut site = Site::separate(3);
     let join = format!("--join {}", site.pd_list(0..3));
 
     for store in 3..6 {
         site.stop(store);
-        site.start(store, &join);
-        site.until_serving(store);
+        site.start_serving(store, &join);
     }
 
     for pd in 0..3 {

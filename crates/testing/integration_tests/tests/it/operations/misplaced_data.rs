@@ -13,8 +13,7 @@ fn single_servers(count: usize) -> Site {
     let mut site = Site::new(0, count);
 
     for number in 0..count {
-        site.start(number, "");
-        site.until_serving(number);
+        site.start_serving(number, "");
         site.write(&number.to_string());
         site.kill(number);
     }
@@ -145,8 +144,7 @@ fn intact_store_is_not_ready_while_no_region_has_had_a_leader() {
     let stores = [1, 2, 3];
     let [intact, damaged @ ..] = stores;
 
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
     site.until_healthy();
     for number in stores {
         site.stop(number);
@@ -155,8 +153,7 @@ fn intact_store_is_not_ready_while_no_region_has_had_a_leader() {
     for number in damaged {
         restart_with_empty_log(&mut site, number);
     }
-    site.restart(intact);
-    site.until_serving(intact);
+    site.restart_serving(intact);
 
     assert_not_caught_up(&site, intact);
 }
@@ -167,11 +164,10 @@ fn restart_with_empty_log(site: &mut Site, number: usize) {
     fs::create_dir(&log).unwrap();
     fs::write(log.join("OWNER"), "").unwrap();
 
-    site.restart(number);
-    site.until_serving(number);
+    site.restart_serving(number);
 }
 
-fn assert_not_caught_up(site: &Site, number: usize) {
+pub(super) fn assert_not_caught_up(site: &Site, number: usize) {
     let (code, conditions) = site.http(&site.machines[number].status, "GET /ready?verbose", "");
 
     assert_eq!(code, 500, "{conditions}");
@@ -194,8 +190,7 @@ fn rejected_configuration_encrypts_nothing() {
 #[test]
 fn start_with_the_pd_of_another_cluster_encrypts_nothing() {
     let mut site = single_servers(2);
-    site.restart(1);
-    site.until_serving(1);
+    site.restart_serving(1);
 
     let keys = encryption::Site::with_master_key();
     let foreign_pd = format!("--pd-endpoints {}", site.machines[1].pd);
@@ -204,7 +199,6 @@ fn start_with_the_pd_of_another_cluster_encrypts_nothing() {
     site.kill(1);
 
     site.machines[0].config.clear();
-    site.start(0, "");
-    site.until_serving(0);
+    site.start_serving(0, "");
     site.assert_values("0");
 }

@@ -8,10 +8,6 @@ const CONFIG: &str = "[raftstore]\npd-store-heartbeat-tick-interval = '2s'\n\
 
 const MERGE_ATTEMPTS_MAX: usize = 10;
 
-fn split(site: &Site, key: &str) {
-    site.run(&format!("split-region {} --raw {key}", site.region_id(key)));
-}
-
 #[test]
 fn store_that_missed_a_merge_and_later_splits_catches_up() {
     let [other, away] = [2, 3];
@@ -20,7 +16,7 @@ fn store_that_missed_a_merge_and_later_splits_catches_up() {
         machine.config = CONFIG.to_owned();
     }
     site.start_separate();
-    split(&site, "m");
+    site.split_raw("m", "m");
     site.until_healthy();
     site.run(&format!("drain {}", site.store_id(away)));
 
@@ -40,24 +36,16 @@ fn store_that_missed_a_merge_and_later_splits_catches_up() {
         site.until_healthy();
         if site.region_id("m") == target {
             // The merge had begun after all, and the store has seen it.
-            split(&site, "m");
+            site.split_raw("m", "m");
             target = site.region_id("a");
             source = site.region_id("m");
         }
     }
-    split(&site, "n");
-    split(&site, "p");
+    site.split_raw("n", "n");
+    site.split_raw("p", "p");
 
     // The large snapshot of the target arrives after that of the region in between.
-    let client = site.client().unwrap();
-    for number in 0..30 {
-        let mut value = vec![0; 1 << 20];
-        rand::fill(&mut value[..]);
-        site.until("a write succeeds", || {
-            let put = client.put(format!("p{number}"), value.clone());
-            site.runtime.block_on(put).is_ok()
-        });
-    }
+    site.write_mib("p", 30);
 
     site.restart(away);
     site.until_healthy();

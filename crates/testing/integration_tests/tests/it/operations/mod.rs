@@ -23,7 +23,7 @@ mod restore_faults;
 mod restore_timestamps;
 mod reused_address;
 mod sick_server;
-mod site;
+pub(crate) mod site;
 mod status;
 mod tiup;
 mod unapplied_log;

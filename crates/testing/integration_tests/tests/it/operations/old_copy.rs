@@ -1,12 +1,11 @@
 //! Servers that start from an old copy of their data directory.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::json;
 use test_cluster::free_address;
 
-use super::site::Site;
+use super::site::{Site, copy_directory};
 use super::unapplied_log::{LOGICAL_BITS, TEN_MINUTES_MS, lose_memtables, save_engine};
 
 /// Shortens the wait for the store heartbeats that report quarantined replicas.
@@ -20,9 +19,7 @@ fn site(pds: usize) -> Site {
 
 pub(super) fn take_copy(site: &Site, number: usize) {
     let dir = &site.machines[number].dir;
-    let copy = dir.with_extension("copy");
-    let status = Command::new("cp").arg("-a").arg(dir).arg(copy).status();
-    assert!(status.unwrap().success());
+    copy_directory(dir, &dir.with_extension("copy"));
 }
 
 pub(super) fn restore_copy(site: &mut Site, number: usize) {
@@ -34,8 +31,7 @@ pub(super) fn restore_copy(site: &mut Site, number: usize) {
 fn copy_and_restart(site: &mut Site, number: usize) {
     site.stop(number);
     take_copy(site, number);
-    site.restart(number);
-    site.until_serving(number);
+    site.restart_serving(number);
     site.until_healthy();
 }
 
@@ -54,7 +50,7 @@ fn restored_store_does_not_vote_and_gets_new_replicas() {
     let [intact, restored, lagging] = [1, 2, 3];
     let mut site = site(1);
     site.start_separate();
-    site.run(&format!("split-region {} --raw k05", site.region_id("k00")));
+    site.split_raw("k00", "k05");
     site.until_healthy();
     copy_and_restart(&mut site, restored);
 
@@ -64,7 +60,7 @@ fn restored_store_does_not_vote_and_gets_new_replicas() {
         site.region_id("k00"),
         site.region_id("k09")
     ));
-    site.run(&format!("split-region {} --raw k07", site.region_id("k09")));
+    site.split_raw("k09", "k07");
     site.until_healthy();
 
     roll_back_a_write(&mut site, intact, restored, lagging);
@@ -230,7 +226,7 @@ fn stores_restored_without_their_pd_serve_after_a_recovery() {
 }
 
 /// Returns the timestamp at which PD continues.
-fn move_tso_ahead(site: &Site, step_ms: u64) -> u64 {
+pub(super) fn move_tso_ahead(site: &Site, step_ms: u64) -> u64 {
     let ahead = site.timestamp() + (step_ms << LOGICAL_BITS);
 
     site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
@@ -252,7 +248,7 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.run("txn put account 7");
 
     // No probe has told the stores of these ids.
-    site.run(&format!("split-region {} --raw k03", site.region_id("k00")));
+    site.split_raw("k00", "k03");
     let first_split_id = site.region_id("k00");
 
     restore_copy(&mut site, pd);
@@ -281,7 +277,7 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     });
     assert_eq!(site.run("txn get account").trim(), "7");
 
-    site.run(&format!("split-region {} --raw k07", site.region_id("k09")));
+    site.split_raw("k09", "k07");
     assert!(site.region_id("k05") > first_split_id);
     site.assert_values("1");
 }
@@ -294,8 +290,7 @@ pub(super) fn start_pd_and_store() -> Site {
     site.start(ONLY_PD, "");
 
     let flags = format!("--pd-endpoints {}", site.machines[ONLY_PD].pd);
-    site.start(ONLY_STORE, &flags);
-    site.until_serving(ONLY_STORE);
+    site.start_serving(ONLY_STORE, &flags);
     site
 }
 

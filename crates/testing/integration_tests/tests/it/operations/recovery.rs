@@ -34,7 +34,7 @@ fn follow(site: &Site, chapter: &str) -> String {
 
 /// Returns a new timestamp, and the highest region id.
 fn marks(site: &Site) -> (u64, u64) {
-    let regions = site.api("GET /regions", &().into());
+    let regions = site.get("/regions");
     let ids = regions["regions"]
         .as_array()
         .unwrap()
@@ -47,11 +47,7 @@ fn marks(site: &Site) -> (u64, u64) {
 fn assert_recovered(site: &Site, before: (u64, u64)) {
     site.assert_values("1");
     site.write("2");
-    site.until("PD knows the region", || {
-        site.json("region --raw k00")["id"].is_u64()
-    });
-    let region = &site.json("region --raw k00")["id"];
-    site.run(&format!("split-region {region} --raw k"));
+    site.split_raw("k00", "k");
     let after = marks(site);
     assert!(
         after.0 > before.0 && after.1 > before.1,
@@ -61,24 +57,15 @@ fn assert_recovered(site: &Site, before: (u64, u64)) {
 
 #[test]
 fn most_servers_are_lost() {
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     site.split();
     site.until_healthy();
-    let (code, output) = site.ctl("recover --yes");
-    assert!(
-        code == 1 && output.contains("nothing to recover"),
-        "{output}"
-    );
+    site.fails("recover --yes", "nothing to recover");
     let before = marks(&site);
     (0..3).for_each(|it| site.kill(it));
     site.restart(2);
     site.until_logged(2, "waiting for other PD members");
-    let (code, output) = site.ctl("recover");
-    assert!(
-        code == 1 && output.contains("has changed nothing"),
-        "{output}"
-    );
+    site.fails("recover", "has changed nothing");
     let output = follow(&site, "Most servers are lost");
     assert!(
         output.contains("only PD member") && output.contains("Acknowledged writes"),
@@ -99,8 +86,7 @@ fn most_servers_are_lost() {
 
 #[test]
 fn most_stores_are_lost() {
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
     site.split();
     site.until_healthy();
     let before = marks(&site);
@@ -114,8 +100,7 @@ fn most_stores_are_lost() {
 
 #[test]
 fn most_pd_members_are_lost() {
-    let mut site = Site::new(3, 3);
-    site.start_separate();
+    let mut site = Site::separate(3);
     let (before, flags) = (marks(&site), site.machines[2].flags.clone());
     let forced = commands("Most PD members are lost")[0].replace("pd-server FLAGS", &flags);
     site.stop(2);
@@ -124,7 +109,7 @@ fn most_pd_members_are_lost() {
     site.start(2, &forced);
     assert_recovered(&site, before);
     (0..2).for_each(|it| site.start(it, &format!("--join http://{}", site.machines[2].pd)));
-    site.until("three members", || site.members("answers") == [0, 1, 2]);
+    site.until_members(&[0, 1, 2]);
     site.until_healthy();
     // The flag is still on the command line.
     site.stop(2);
@@ -135,8 +120,7 @@ fn most_pd_members_are_lost() {
 
 #[test]
 fn all_data_of_a_separate_pd_is_lost() {
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
     site.split();
     let before = marks(&site);
     site.wipe(0);
@@ -152,8 +136,7 @@ fn all_data_of_a_separate_pd_is_lost() {
 
 #[test]
 fn all_data_of_the_embedded_pd_is_lost() {
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     let before = marks(&site);
     (0..3).for_each(|it| site.kill(it));
     // The first two servers were killed before they had saved the address of the third.
@@ -176,8 +159,7 @@ fn all_data_of_the_embedded_pd_is_lost() {
 /// The separate PD is lost, with all its data.
 #[test]
 fn stores_move_from_a_separate_pd_to_embedded_members() {
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
     let before = marks(&site);
     (0..=3).rev().for_each(|number| site.stop(number));
 

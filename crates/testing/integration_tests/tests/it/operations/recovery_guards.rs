@@ -1,21 +1,15 @@
 //! An unsafe recovery removes only stores that are lost, and a removed store serves no more.
 
 use futures::future::join_all;
-use kvproto::kvrpcpb::RawPutRequest;
 use kvproto::tikvpb::TikvClient;
 use serde_json::{Value, json};
 use test_cluster::{SmallDisk, free_address, request};
+use test_tools::requests;
 
-use super::site::{Site, ctl};
+use super::site::{Site, assert_exit, ctl};
 use crate::wire::channel;
 
 const FAST_HEARTBEATS: &str = "raftstore.pd-store-heartbeat-tick-interval = '500ms'";
-
-#[track_caller]
-fn assert_fails(site: &Site, command: &str, reason: &str) {
-    let (code, output) = site.ctl(command);
-    assert!(code == 1 && output.contains(reason), "{output}");
-}
 
 /// Starts a store under the `pd-server` of machine 0.
 fn start_store(site: &mut Site, number: usize, flags: &str) {
@@ -44,15 +38,7 @@ fn store_with_a_full_disk_is_not_taken_for_lost() {
     disk.fill().unwrap();
     site.until_status("at risk");
 
-    let client = site.client().unwrap();
-    for number in 0..6 {
-        let mut value = vec![0; 1 << 20];
-        rand::fill(&mut value[..]);
-        site.until("a write succeeds", || {
-            let put = client.put(format!("large{number}"), value.clone());
-            site.runtime.block_on(put).is_ok()
-        });
-    }
+    site.write_mib("large", 6);
     site.wipe(1);
     site.wipe(2);
     start_store(&mut site, 4, "");
@@ -79,7 +65,7 @@ fn store_that_sends_heartbeats_is_not_taken_for_lost() {
     );
     start_store(&mut site, 2, "");
 
-    assert_fails(&site, "recover --yes", "it sends heartbeats");
+    site.fails("recover --yes", "it sends heartbeats");
 }
 
 #[test]
@@ -89,19 +75,18 @@ fn restarted_pd_waits_for_the_heartbeats_that_it_has_not_persisted() {
 
     // With the default interval, the next heartbeat comes long after PD has restarted.
     let flags = format!("--pd-endpoints {}", site.machines[0].pd);
-    site.start(1, &format!("{flags} --advertise-addr {}", free_address()));
-    site.until_serving(1);
+    site.start_serving(1, &format!("{flags} --advertise-addr {}", free_address()));
     start_store(&mut site, 2, "");
 
     // Each attempt waits for a heartbeat. After three, the persisted one is overdue.
     for _ in 0..3 {
-        assert_fails(&site, "recover --yes", "it sends heartbeats");
+        site.fails("recover --yes", "it sends heartbeats");
     }
     site.stop(0);
     site.restart(0);
     site.until("PD serves", || site.ctl("store").0 == 0);
 
-    assert_fails(&site, "recover --yes", "it sends heartbeats");
+    site.fails("recover --yes", "it sends heartbeats");
 }
 
 #[test]
@@ -114,7 +99,7 @@ fn emptying_a_range_needs_its_own_flag() {
     start_store(&mut site, 2, "");
     site.run(&format!("decommission --destroyed {lost}"));
 
-    assert_fails(&site, "recover --yes", "--allow-empty-ranges");
+    site.fails("recover --yes", "--allow-empty-ranges");
 
     site.run("recover --yes --allow-empty-ranges");
     site.write("2");
@@ -129,9 +114,7 @@ fn acknowledges_write(site: &Site, number: usize, region: &Value) -> bool {
         .find(|peer| peer["store_id"] == store_id)
         .unwrap();
 
-    let mut request = RawPutRequest::default();
-    request.set_key(b"k".to_vec());
-    request.set_value(b"v".to_vec());
+    let mut request = requests::raw_put("k", "v");
 
     let context = request.mut_context();
     context.set_region_id(region["id"].as_u64().unwrap());
@@ -156,7 +139,7 @@ fn removed_stores_acknowledge_no_writes() {
     site.run(&format!("drain {}", site.store_id(3)));
 
     let removed = [1, 2];
-    let region = site.api("GET /region/key/k", &Value::Null);
+    let region = site.get("/region/key/k");
     let is_served = || {
         removed
             .iter()
@@ -174,29 +157,16 @@ fn removed_stores_acknowledge_no_writes() {
     assert!(!is_served());
 }
 
-/// Returns the command that restores a PD without data from these stores.
-fn recover_from(site: &Site, stores: &[usize]) -> String {
-    let addresses = stores
-        .iter()
-        .map(|number| site.machines[*number].status.as_str());
-
-    format!(
-        "recover --yes --stores {}",
-        Vec::from_iter(addresses).join(",")
-    )
-}
-
 #[test]
 fn pd_without_data_needs_every_store_to_be_listed() {
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
 
     site.wipe(0);
     site.restart(0);
     site.until_logged(0, "PD server started");
-    assert_fails(&site, &recover_from(&site, &[1, 2]), "shares regions with");
+    site.fails(&site.recover_from(&[1, 2]), "shares regions with");
 
-    site.run(&recover_from(&site, &[1, 2, 3]));
+    site.run(&site.recover_from(&[1, 2, 3]));
     site.assert_values("1");
 }
 
@@ -204,18 +174,17 @@ fn pd_without_data_needs_every_store_to_be_listed() {
 fn empty_pd_does_not_take_over_stores_whose_pd_leads() {
     let [empty_pd, server] = [0, 1];
     let mut site = Site::new(1, 1);
-    site.start(server, "");
-    site.until_serving(server);
+    site.start_serving(server, "");
     site.write("1");
 
     site.start(empty_pd, "");
     site.until_logged(empty_pd, "PD server started");
 
-    let command = recover_from(&site, &[server]);
-    let (code, output) = ctl(&site.machines[empty_pd].pd, &command, "");
-    assert!(
-        code == 1 && output.contains("nothing to recover"),
-        "{output}"
+    let command = site.recover_from(&[server]);
+    assert_exit(
+        ctl(&site.machines[empty_pd].pd, &command, ""),
+        1,
+        "nothing to recover",
     );
 }
 
@@ -226,11 +195,10 @@ fn overlapping_recoveries_keep_the_metadata_of_pd() {
     const SETTING: &str = "leader-schedule-limit";
 
     let survivor = 2;
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     site.make_pd_leader(survivor);
     site.api("POST /config", &json!({ SETTING: 77 }));
-    let cluster_id = site.api("GET /cluster", &().into())["id"].take();
+    let cluster_id = site.get("/cluster")["id"].take();
 
     (0..3).for_each(|number| site.kill(number));
     site.restart(survivor);
@@ -243,5 +211,5 @@ fn overlapping_recoveries_keep_the_metadata_of_pd() {
     site.runtime.block_on(join_all(requests));
 
     site.until_serving(survivor);
-    assert_eq!(site.api("GET /config/schedule", &().into())[SETTING], 77);
+    assert_eq!(site.get("/config/schedule")[SETTING], 77);
 }

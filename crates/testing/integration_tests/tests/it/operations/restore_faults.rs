@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::backup::{
-    V1_TTL, assert_fails, cluster, directory, make_leader, pairs, raw_client, read, read_raw, ssts,
-    write,
+    V1_TTL, cluster, directory, make_leader, pairs, read, read_raw, ssts, write, write_raw,
 };
 use super::backup_storage::s3_url;
 use super::site::Site;
@@ -44,7 +43,7 @@ fn interrupt_restore(target: &Site, server: &ObjectServer) -> String {
     let restore = format!("restore {} --skip-verify", s3_url(server));
 
     let is_denied = deny_last_file(server, LAST_KEY);
-    assert_fails(target, &restore, "to resume");
+    target.fails(&restore, "to resume");
     is_denied.store(false, Ordering::Relaxed);
     restore
 }
@@ -70,11 +69,7 @@ fn resumed_restore_loads_what_was_deleted_meanwhile() {
     target.run("unsafe-destroy-range key0200 key0300 --yes");
 
     let with_new_timestamps = format!("{restore} --new-timestamps");
-    assert_fails(
-        &target,
-        &with_new_timestamps,
-        "has not asked for new timestamps",
-    );
+    target.fails(&with_new_timestamps, "has not asked for new timestamps");
 
     drop(server.take_requests());
     let output = target.run(&restore);
@@ -98,11 +93,7 @@ fn resumed_restore_loads_what_was_deleted_meanwhile() {
 fn missing_raw_keys_are_not_taken_for_expired_and_a_restore_can_be_abandoned() {
     let source = cluster(1, V1_TTL);
     let server = ObjectServer::start();
-    let client = raw_client(&source, V1_TTL);
-    source
-        .runtime
-        .block_on(client.batch_put(pairs(1000, 1)))
-        .unwrap();
+    write_raw(&source, V1_TTL, &pairs(1000, 1));
     source.run(&format!("raw put {LAST_KEY} 1"));
     source.run(&format!(
         "backup {} --raw --compression lz4",
@@ -120,8 +111,8 @@ fn missing_raw_keys_are_not_taken_for_expired_and_a_restore_can_be_abandoned() {
     target.until_status("a restore is unfinished");
     target.run("restore --abandon");
     assert!(!target.ctl("status").1.contains("restore"));
-    assert_fails(&target, &restore, "is not empty");
-    assert_fails(&target, "restore --abandon", "no unfinished restore");
+    target.fails(&restore, "is not empty");
+    target.fails("restore --abandon", "no unfinished restore");
 }
 
 #[test]
@@ -139,7 +130,7 @@ fn restore_goes_on_with_a_quorum_and_leaves_no_staged_files() {
             .iter()
             .map(|machine| machine.dir.join("import"));
         directories
-            .map(|directory| ssts(&directory).len())
+            .map(|directory| ssts(directory).len())
             .sum::<usize>()
     };
     target.kill(2);
@@ -148,15 +139,10 @@ fn restore_goes_on_with_a_quorum_and_leaves_no_staged_files() {
     });
 
     // This restore gives up before it would leave the store out.
-    assert_fails(
-        &target,
-        &format!("--timeout 500ms restore {dir}/b"),
-        "no progress",
-    );
+    target.fails(&format!("--timeout 500ms restore {dir}/b"), "no progress");
     assert_eq!(staged_files(&target), 0);
 
-    let output = target.run(&format!("restore {dir}/b"));
-    assert!(output.contains("is unreachable"), "{output}");
+    target.prints(&format!("restore {dir}/b"), "is unreachable");
     target.until("the staged files are deleted", || {
         staged_files(&target) == 0
     });

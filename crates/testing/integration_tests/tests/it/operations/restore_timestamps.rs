@@ -1,15 +1,17 @@
 //! When a restore keeps the timestamps of a backup, and when it must give the pairs new ones.
 
 use client::Client;
-use kvproto::kvrpcpb::{CommitRequest, Op, PrewriteRequest, UnsafeDestroyRangeRequest};
+use kvproto::kvrpcpb::{CommitRequest, Op};
 use kvproto::tikvpb::TikvClient;
-use serde_json::json;
 use test_case::test_case;
+use test_tools::requests;
 
 use super::backup::{Pairs, cluster, directory, make_leader, pairs, read, write};
 use super::backup_chains::route;
+use super::old_copy::move_tso_ahead;
 use super::site::Site;
-use crate::wire::{channel, put};
+use crate::change_feed::protocol::assert_done;
+use crate::wire::{channel, destroy_range};
 
 /// Backs up a new cluster with `pairs` to `{dir}/full`.
 fn back_up(pairs: &Pairs, dir: &str) -> Site {
@@ -22,9 +24,7 @@ fn back_up(pairs: &Pairs, dir: &str) -> Site {
 
 /// Restores, and asserts that no range had to be loaded twice.
 fn restore(target: &Site, arguments: &str) {
-    let output = target.run(&format!("restore {arguments}"));
-
-    assert!(output.contains("the checksum matches"), "{output}");
+    let output = target.restore(arguments);
     assert!(!output.contains("loading them again"), "{output}");
 }
 
@@ -55,14 +55,13 @@ fn empty_target_keeps_the_timestamps(flag: &str, older_count: usize) {
 
 #[test]
 fn backup_from_the_future_of_the_target_gets_new_timestamps() {
-    const HOUR_IN_TIMESTAMPS: u64 = 3_600_000 << 18;
+    const HOUR_MS: u64 = 3_600_000;
 
     let (_dir, dir) = directory();
     let expected = pairs(30, 1);
 
     let source = cluster(1, "");
-    let ahead = source.timestamp() + HOUR_IN_TIMESTAMPS;
-    source.api("POST /admin/reset-ts", &json!({"tso": ahead.to_string()}));
+    move_tso_ahead(&source, HOUR_MS);
     write(&source, &expected);
     source.run(&format!("backup {dir}/full"));
 
@@ -83,9 +82,7 @@ fn deletion_that_only_a_follower_still_has_hides_no_restored_pair() {
     target.run("txn delete key0001");
 
     // Each replica collects garbage at its own time. This stands for a GC on the leader alone.
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(b"key".to_vec());
-    request.set_end_key(b"kez".to_vec());
+    let request = destroy_range(b"key", b"kez");
     let leader = TikvClient::new(channel(&target.machines[0].addr));
     assert_eq!(
         leader.unsafe_destroy_range(&request).unwrap(),
@@ -112,31 +109,20 @@ fn lock_of_a_crashed_client_hides_no_restored_pair_when_it_commits() {
     let store = TikvClient::new(channel(&address));
 
     // It blocks no read, and records that the key has no version.
-    let mut lock = put(b"key0001", b"");
-    lock.set_op(Op::Lock);
-
-    let mut prewrite = PrewriteRequest::default();
+    let lock = requests::mutation(Op::Lock, "key0001");
+    let start_ts = target.timestamp();
+    let mut prewrite = requests::prewrite([lock], start_ts);
     prewrite.set_context(context.clone());
-    prewrite.set_start_version(target.timestamp());
-    prewrite.set_primary_lock(b"key0001".to_vec());
     prewrite.set_lock_ttl(600_000);
-    prewrite.mut_mutations().push(lock);
     assert_eq!(store.kv_prewrite(&prewrite).unwrap().get_errors(), []);
 
     // The transaction has its commit timestamp before the restore, and its request comes after it.
-    let mut commit = CommitRequest::default();
+    let mut commit = requests::commit(["key0001"], start_ts, target.timestamp());
     commit.set_context(context);
-    commit.set_start_version(prewrite.get_start_version());
-    commit.set_commit_version(target.timestamp());
-    commit.mut_keys().push(b"key0001".to_vec());
 
     restore(&target, &format!("{dir}/full"));
 
-    let response = store.kv_commit(&commit).unwrap();
-    assert!(
-        !response.has_error() && !response.has_region_error(),
-        "{response:?}"
-    );
+    assert_done::<CommitRequest>(store.kv_commit(&commit).unwrap());
     assert_eq!(read(&target), expected);
 }
 

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::site::{Site, ctl};
+use super::site::{Site, assert_exit, ctl};
 use crate::wire::channel;
 
 const KEY: &[u8] = b"/election";
@@ -78,18 +78,14 @@ fn has_key(pd: &str) -> bool {
 
 #[test]
 fn follower_forwards_nothing_to_another_cluster_and_finds_its_leader_again() {
-    let mut other = Site::new(0, 1);
-    other.start(0, "");
-    other.until_serving(0);
+    let other = Site::with_first_of(1);
     let other_pd = &other.machines[0].pd;
 
     // The second member of two is a learner, so the first stays the leader.
     let mut site = Site::new(0, 2);
     let name = Name::of(&site.machines[0].pd);
-    site.start(0, &format!("--advertise-pd-addr {}", name.address));
-    site.until_serving(0);
-    site.start(1, &format!("--join {}", name.address));
-    site.until_serving(1);
+    site.start_serving(0, &format!("--advertise-pd-addr {}", name.address));
+    site.start_serving(1, &format!("--join {}", name.address));
     let leader = &site.machines[0].pd;
     let follower = &site.machines[1].pd;
 
@@ -119,17 +115,14 @@ fn ctl_does_not_take_another_server_for_a_store() {
     let [pd, store, foreign] = [0, 1, 2];
     let mut site = Site::new(1, 2);
     site.start(pd, "");
-    site.start(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
-    site.until_serving(store);
+    site.start_serving(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
     site.kill(store);
 
     site.machines[foreign].status = site.machines[store].status.clone();
-    site.start(foreign, "");
-    site.until_serving(foreign);
+    site.start_serving(foreign, "");
 
     for command in ["encryption status", "config show"] {
-        let (code, output) = ctl(&site.machines[pd].pd, command, "");
-        assert!(code == 1 && output.contains("is not store"), "{output}");
+        assert_exit(ctl(&site.machines[pd].pd, command, ""), 1, "is not store");
     }
 }
 
@@ -139,15 +132,12 @@ fn status_names_the_other_cluster_and_spares_its_data() {
     let mut site = Site::new(0, 3);
 
     // The other cluster is the older one.
-    site.start(foreign, "");
-    site.until_serving(foreign);
-    let foreign_id = site.api("GET /member/self", &().into())["cluster-id"].take();
+    site.start_serving(foreign, "");
+    let foreign_id = site.get("/member/self")["cluster-id"].take();
     site.kill(foreign);
 
-    site.start(leader, "");
-    site.until_serving(leader);
-    site.start(member, &format!("--join {}", site.machines[leader].pd));
-    site.until_serving(member);
+    site.start_serving(leader, "");
+    site.start_serving(member, &format!("--join {}", site.machines[leader].pd));
     site.kill(member);
 
     site.machines[foreign].pd = site.machines[member].pd.clone();

@@ -60,8 +60,7 @@ fn a_clock_that_is_ahead_does_not_become_the_clusters() {
     let library = Library::compile(CLOCK_AHEAD);
     let mut site = Site::new(0, 3);
     site.machines[2].environment = vec![library.variable()];
-    site.start(0, "");
-    site.until_serving(0);
+    site.start_serving(0, "");
     (1..3).for_each(|it| site.start(it, &format!("--join {}", site.machines[0].pd)));
     site.until("three voters", || {
         site.members("answers").len() == 3 && site.members("is-learner").is_empty()
@@ -84,22 +83,21 @@ fn no_operator_targets_a_dead_store() {
     site.write("1");
     let dead = site.store_id(1);
     site.kill(1);
-    site.start(4, &endpoints);
-    site.until_serving(4);
+    site.start_serving(4, &endpoints);
     site.until("the other stores have elected leaders", || {
         site.ctl("status").0 == 4
     });
     site.run(&format!("decommission --no-wait {dead}"));
     let mut polls = 0;
     site.until("the store is a tombstone", || {
-        let operators = site.api("GET /operators", &().into()).to_string();
+        let operators = site.get("/operators").to_string();
         polls += usize::from(
             operators.contains(&format!("to store {dead}"))
                 || operators.contains(&format!("to {dead}")),
         );
         // An operator from before the failure may be seen until PD hears of it.
         assert!(polls < 30, "{operators}");
-        site.api(&format!("GET /store/{dead}"), &().into())["store"]["state_name"] == "Tombstone"
+        site.get(&format!("/store/{dead}"))["store"]["state_name"] == "Tombstone"
     });
     site.assert_values("1");
 }

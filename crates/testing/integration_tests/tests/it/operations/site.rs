@@ -2,7 +2,7 @@
 //! does. All calls block.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -11,10 +11,12 @@ use tempfile::TempDir;
 use test_cluster::{Process, binaries, free_address, last_document, request};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::clients;
+use crate::ctl::Ctl;
 use crate::failures::{eventually, text};
+use crate::replicas::FIRST_REGIONS;
 
 const KEYS: usize = 12;
 
@@ -90,22 +92,43 @@ impl Site {
         };
         Site {
             machines: (0..pds + servers).map(machine).collect(),
-            runtime: tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap(),
+            runtime: new_runtime(),
             home,
         }
     }
 
-    /// Starts the first `count` machines as the manual does, and writes the keys.
-    pub(super) fn start_joined(&mut self, count: usize) {
-        self.start(0, "");
-        self.until_serving(0);
+    /// Returns machines for `tikv-server`, of which the first serves as a cluster of its own.
+    pub(super) fn with_first_of(servers: usize) -> Site {
+        let mut site = Site::new(0, servers);
+        site.start_serving(0, "");
+        site
+    }
+
+    /// Returns a healthy cluster of servers with embedded PD members, which has the keys.
+    pub(super) fn joined(servers: usize) -> Site {
+        let mut site = Site::new(0, servers);
+        site.start_joined(servers);
+        site
+    }
+
+    /// Returns a healthy cluster of three stores with separate PD members, which has the keys.
+    pub(super) fn separate(pds: usize) -> Site {
+        let mut site = Site::new(pds, 3);
+        site.start_separate();
+        site
+    }
+
+    /// Starts the first `count` machines as the manual does.
+    pub(super) fn start_empty(&mut self, count: usize) {
+        self.start_serving(0, "");
         for number in 1..count {
-            self.start(number, &format!("--join {}", self.machines[0].pd));
-            self.until_serving(number);
+            self.start_serving(number, &format!("--join {}", self.machines[0].pd));
         }
+    }
+
+    /// Starts them like [`Site::start_empty`], and writes the keys.
+    pub(super) fn start_joined(&mut self, count: usize) {
+        self.start_empty(count);
         self.until_healthy();
         self.write("1");
     }
@@ -173,6 +196,16 @@ impl Site {
         self.start(number, &self.machines[number].flags.clone());
     }
 
+    pub(super) fn start_serving(&mut self, number: usize, flags: &str) {
+        self.start(number, flags);
+        self.until_serving(number);
+    }
+
+    pub(super) fn restart_serving(&mut self, number: usize) {
+        self.restart(number);
+        self.until_serving(number);
+    }
+
     pub(super) fn kill(&mut self, number: usize) {
         self.machines[number].process = None;
     }
@@ -212,18 +245,27 @@ impl Site {
         );
     }
 
-    pub(super) fn until(&self, what: &str, holds: impl FnMut() -> bool + Send) {
+    pub(super) fn until(&self, what: &str, mut holds: impl FnMut() -> bool + Send) {
         // The condition may block on `self.runtime`, so the wait has a runtime of its own.
-        let (mut holds, timer) = (
-            holds,
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap(),
-        );
+        let timer = new_runtime();
         timer.block_on(eventually(what, || {
             std::thread::scope(|scope| scope.spawn(&mut holds).join().unwrap())
         }));
+    }
+
+    /// Polls until `poll` has a result.
+    pub(super) fn until_some<T: Send>(
+        &self,
+        what: &str,
+        mut poll: impl FnMut() -> Option<T> + Send,
+    ) -> T {
+        let mut found = None;
+        self.until(what, || {
+            found = poll();
+            found.is_some()
+        });
+
+        found.unwrap()
     }
 
     pub(super) fn until_serving(&mut self, number: usize) {
@@ -244,6 +286,18 @@ impl Site {
 
     pub(super) fn until_logged(&self, number: usize, words: &str) {
         self.until(words, || self.machines[number].log().contains(words));
+    }
+
+    pub(super) fn until_first_split(&self) {
+        self.until("the first region is split", || {
+            self.get("/regions")["count"] == FIRST_REGIONS
+        });
+    }
+
+    /// Waits until the PD members that respond are those of these machines.
+    pub(super) fn until_members(&self, numbers: &[usize]) {
+        let goal = format!("the PD members are {numbers:?}");
+        self.until(&goal, || self.members("answers") == numbers);
     }
 
     pub(super) fn until_healthy(&self) {
@@ -271,6 +325,28 @@ impl Site {
         serde_json::from_str(&text).unwrap()
     }
 
+    /// Returns the document at a short path of PD's API.
+    pub(super) fn get(&self, path: &str) -> Value {
+        self.api(&format!("GET {path}"), &Value::Null)
+    }
+
+    /// Returns the status code of a server's `/ready`.
+    pub(super) fn ready_code(&self, number: usize) -> u16 {
+        self.http(&self.machines[number].status, "GET /ready", "").0
+    }
+
+    pub(super) fn metrics(&self, number: usize) -> String {
+        self.http(&self.machines[number].status, "GET /metrics", "")
+            .1
+    }
+
+    /// Returns the value of a series, which is a name with all its labels, if a server has it.
+    pub(super) fn metric(&self, number: usize, series: &str) -> Option<u64> {
+        let metrics = self.metrics(number);
+        let value = metrics.lines().find_map(|line| line.strip_prefix(series))?;
+        Some(value.trim().parse().unwrap())
+    }
+
     fn running_pds(&self) -> Vec<String> {
         let running = self.machines.iter().filter(|it| it.process.is_some());
         let with_pd = running.filter(|it| !it.flags.contains("--pd-endpoints"));
@@ -291,6 +367,32 @@ impl Site {
         let (code, output) = self.ctl(words);
         assert_eq!(code, 0, "{words}: {output}");
         output
+    }
+
+    /// Asserts that a command exits with code 1, and names `cause`.
+    #[track_caller]
+    pub(super) fn fails(&self, words: &str, cause: &str) {
+        assert_exit(self.ctl(words), 1, cause);
+    }
+
+    /// Asserts that a command succeeds, and prints `expected`.
+    #[track_caller]
+    pub(super) fn prints(&self, words: &str, expected: &str) {
+        assert_exit(self.ctl(words), 0, expected);
+    }
+
+    /// Restores a backup, whose checksum must match. Returns the output.
+    pub(super) fn restore(&self, arguments: &str) -> String {
+        let output = self.run(&format!("restore {arguments}"));
+        assert!(output.contains("the checksum matches"), "{output}");
+        output
+    }
+
+    /// Returns the command that restores a PD without data from these stores.
+    pub(super) fn recover_from(&self, stores: &[usize]) -> String {
+        let addresses = stores.iter().map(|number| &*self.machines[*number].status);
+        let addresses = Vec::from_iter(addresses).join(",");
+        format!("recover --yes --stores {addresses}")
     }
 
     /// Returns the result of a command, or null if it has none.
@@ -344,24 +446,20 @@ impl Site {
 
     /// Returns the id of the region that has a raw key.
     pub(super) fn region_id(&self, key: &str) -> u64 {
-        let mut region = Value::Null;
-        self.until("PD knows the region", || {
-            region = self.json(&format!("region --raw {key}"));
-            region["id"].is_u64()
-        });
-        region["id"].as_u64().unwrap()
+        self.until_some("PD knows the region", || {
+            self.json(&format!("region --raw {key}"))["id"].as_u64()
+        })
+    }
+
+    /// Splits the region of the raw key `inside` at another raw key.
+    pub(super) fn split_raw(&self, inside: &str, key: &str) {
+        let region_id = self.region_id(inside);
+        self.run(&format!("split-region {region_id} --raw {key}"));
     }
 
     /// Splits the keys of [`Site::write`] into regions.
     pub(super) fn split(&self) {
-        let keys: Vec<_> = (1..KEYS)
-            .map(|it| {
-                key(it)
-                    .bytes()
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect::<String>()
-            })
-            .collect();
+        let keys = Vec::from_iter((1..KEYS).map(key).map(hex::encode));
         let response = self.api("POST /regions/split", &json!({ "split_keys": keys }));
         assert_eq!(response["processed-percentage"], 100);
     }
@@ -384,41 +482,73 @@ impl Site {
         });
     }
 
+    /// Writes raw values of 1 MiB that do not compress.
+    pub(super) fn write_mib(&self, prefix: &str, count: usize) {
+        let client = self.client().unwrap();
+        for number in 0..count {
+            let value = clients::incompressible(1 << 20);
+            self.until("a write succeeds", || {
+                let put = client.put(format!("{prefix}{number}"), value.clone());
+                self.runtime.block_on(put).is_ok()
+            });
+        }
+    }
+
     /// Asserts that all keys have `value`.
     pub(super) fn assert_values(&self, value: &str) {
-        let mut found = None;
-        self.until("a read succeeds", || {
-            found = self
-                .client()
-                .and_then(|it| self.runtime.block_on(it.batch_get((0..KEYS).map(key))).ok());
-            found.is_some()
+        let found = self.until_some("a read succeeds", || {
+            let client = self.client()?;
+            self.runtime
+                .block_on(client.batch_get((0..KEYS).map(key)))
+                .ok()
         });
-        let values: Vec<_> = clients::texts(found.unwrap())
-            .into_iter()
-            .map(|it| it.1)
-            .collect();
+        let values: Vec<_> = clients::texts(found).into_iter().map(|it| it.1).collect();
         assert_eq!(values, [value; KEYS]);
     }
 
     pub(super) fn timestamp(&self) -> u64 {
-        let mut found = None;
-        self.until("PD gives a timestamp", || {
-            found = self.json("--timeout 2s timestamp")["timestamp"].as_u64();
-            found.is_some()
-        });
-        found.unwrap()
+        self.until_some("PD gives a timestamp", || {
+            self.json("--timeout 2s timestamp")["timestamp"].as_u64()
+        })
     }
+}
+
+fn new_runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Returns the output of a program that must succeed.
+#[track_caller]
+pub(crate) fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Copies a directory with all that it holds.
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
+    output_of(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
 fn key(number: usize) -> String {
     format!("k{number:02}")
 }
 
+/// Asserts that a command has exited with `expected_code`, and has printed `expected`.
+#[track_caller]
+pub(super) fn assert_exit((code, output): (i32, String), expected_code: i32, expected: &str) {
+    assert_eq!(code, expected_code, "{output}");
+    assert!(output.contains(expected), "{output}");
+}
+
+pub(crate) fn ctl_command(pd: &str, words: &str) -> Command {
+    let ctl = Ctl { pd: pd.to_owned() };
+    ctl.command(&Vec::from_iter(words.split(' ')))
+}
+
 /// Runs `tikv-ctl`, and returns its exit code and its output.
 pub(super) fn ctl(pd: &str, words: &str, input: &str) -> (i32, String) {
-    let mut command = Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", pd]).args(words.split(' '));
-    let mut child = command
+    let mut child = ctl_command(pd, words)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -1,15 +1,17 @@
 //! `tikv-ctl status` and `/ready` judge by the present.
 
-use kvproto::pdpb::{GetMembersRequest, StoreGlobalConfigRequest, UpdateServiceGCSafePointRequest};
+use kvproto::pdpb::{StoreGlobalConfigRequest, UpdateServiceGCSafePointRequest};
 use serde_json::json;
 
-use super::site::{Site, ctl};
+use super::misplaced_data::assert_not_caught_up;
+use super::site::{Site, assert_exit, ctl};
+use crate::change_feed::request_header;
+use crate::clients::incompressible;
 use crate::wire::pd_client_at;
 
 #[test]
 fn status_is_healthy_only_while_any_server_may_stop() {
-    let mut site = Site::new(1, 3);
-    site.start_separate();
+    let mut site = Site::separate(1);
     let (id, addr) = (site.store_id(3), site.machines[3].addr.clone());
     site.stop(3);
     let (code, output) = site.ctl("status");
@@ -19,14 +21,12 @@ fn status_is_healthy_only_while_any_server_may_stop() {
     );
     assert!(!output.contains("max-store-down-time"), "{output}");
     assert!(site.run(&format!("store {id}")).contains("Disconnected"));
-    site.restart(3);
-    site.until_serving(3);
+    site.restart_serving(3);
     site.until_healthy();
-    assert_eq!(site.http(&site.machines[3].status, "GET /ready", "").0, 200);
+    assert_eq!(site.ready_code(3), 200);
 
     site.api("POST /config", &json!({"max-replicas": 5}));
-    let (code, output) = site.ctl("status");
-    assert!(code == 3 && output.contains("add 2 servers"), "{output}");
+    assert_exit(site.ctl("status"), 3, "add 2 servers");
 
     (2..4).for_each(|it| site.kill(it));
     site.until_status("no quorum in");
@@ -60,39 +60,29 @@ fn a_store_that_lacks_data_is_neither_ready_nor_healthy() {
     limit(&site, "1MiB");
     let client = site.client().unwrap();
     for number in 0..200 {
-        let mut value = vec![0; 64 << 10];
-        rand::fill(&mut value[..]);
+        let value = incompressible(64 << 10);
         site.runtime
             .block_on(client.put(format!("l{number}"), value))
             .unwrap();
     }
-    site.restart(3);
-    site.until_serving(3);
+    site.restart_serving(3);
     site.until_status("a replica lags");
     assert_eq!(site.ctl("status").0, 4);
-    let (code, body) = site.http(&site.machines[3].status, "GET /ready?verbose", "");
-    assert!(
-        code == 500 && body.contains("\"caught_up\":false"),
-        "{body}"
-    );
+    assert_not_caught_up(&site, 3);
     limit(&site, "100MiB");
     site.until_healthy();
-    assert_eq!(site.http(&site.machines[3].status, "GET /ready", "").0, 200);
+    assert_eq!(site.ready_code(3), 200);
 }
 
 #[test]
 fn status_names_barriers_restores_and_drains_that_were_left_behind() {
     let mut site = Site::new(0, 1);
     site.machines[0].config = "pd.embedded.gc-life-time = '0s'".to_owned();
-    site.start(0, "");
-    site.until_serving(0);
+    site.start_serving(0, "");
     let pd = pd_client_at(&site.machines[0].pd);
-    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
 
     let mut barrier = UpdateServiceGCSafePointRequest::default();
-    barrier
-        .mut_header()
-        .set_cluster_id(members.get_header().get_cluster_id());
+    barrier.set_header(request_header(&pd));
     barrier.set_service_id(b"forgotten".to_vec());
     barrier.set_safe_point(1);
     barrier.set_TTL(i64::MAX);
@@ -139,10 +129,8 @@ fn wiped_majority_founds_a_cluster_only_with_a_shorter_list_and_is_then_down() {
     site.until_logged(2, "may have the only copy");
 
     let new_cluster = site.pd_list(0..2);
-    let (code, output) = ctl(&new_cluster, "status", "");
-    assert!(code == 5 && output.contains("keep the data"), "{output}");
-    let (code, output) = ctl(&new_cluster, "recover --yes", "");
-    assert!(code == 1 && output.contains("two clusters"), "{output}");
+    assert_exit(ctl(&new_cluster, "status", ""), 5, "keep the data");
+    assert_exit(ctl(&new_cluster, "recover --yes", ""), 1, "two clusters");
 
     (0..2).for_each(|number| site.wipe(number));
     site.run("recover --yes");
@@ -156,10 +144,8 @@ fn wiped_servers_found_no_cluster_while_a_store_of_the_old_one_looks_for_pd() {
     for machine in &mut site.machines {
         machine.config = "pd.embedded.max-members = 1".to_owned();
     }
-    site.start(member, "");
-    site.until_serving(member);
-    site.start(store, &format!("--join {}", site.machines[member].pd));
-    site.until_serving(store);
+    site.start_serving(member, "");
+    site.start_serving(store, &format!("--join {}", site.machines[member].pd));
 
     let warning = "servers of an existing cluster look for PD here";
     let flags = format!("--initial-cluster {}", site.pd_list([member, new]));
@@ -178,22 +164,17 @@ fn wiped_servers_found_no_cluster_while_a_store_of_the_old_one_looks_for_pd() {
 
 #[test]
 fn replacement_is_ready_only_with_all_its_voters_and_a_server_alone_is_not() {
-    let mut site = Site::new(0, 3);
-    site.start_joined(3);
+    let mut site = Site::joined(3);
     site.split();
     site.until_healthy();
-    let is_ready = |site: &Site, number: usize| {
-        let (code, _) = site.http(&site.machines[number].status, "GET /ready", "");
-        code == 200
-    };
+    let is_ready = |site: &Site, number: usize| site.ready_code(number) == 200;
 
     // PD adds no replica for now.
     site.api("POST /config", &json!({ "replica-schedule-limit": 0 }));
     let destroyed = format!("decommission --destroyed {}", site.store_id(2));
     site.wipe(2);
     site.until("the store is destroyed", || site.ctl(&destroyed).0 == 0);
-    site.restart(2);
-    site.until_serving(2);
+    site.restart_serving(2);
     site.assert_values("1");
 
     assert!(!is_ready(&site, 2));
@@ -201,9 +182,7 @@ fn replacement_is_ready_only_with_all_its_voters_and_a_server_alone_is_not() {
 
     site.api("POST /config", &json!({ "replica-schedule-limit": 64 }));
     site.until("the replacement is ready", || is_ready(&site, 2));
-    site.until("PD has three members", || {
-        site.members("answers") == [0, 1, 2]
-    });
+    site.until_members(&[0, 1, 2]);
     site.kill(1);
     site.write("2");
 

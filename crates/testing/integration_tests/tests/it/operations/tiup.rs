@@ -9,27 +9,18 @@ use tempfile::TempDir;
 use test_cluster::{Process, binaries};
 use test_tools::skip::{self, Missing};
 
-use super::site::Site;
+use super::site::{Site, output_of};
 use crate::failures::eventually;
 
 const PDS: usize = 3;
 const STORES: usize = 4;
-
-/// Returns the output of a command that must succeed.
-#[track_caller]
-fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {output:?}");
-
-    String::from_utf8(output.stdout).unwrap()
-}
 
 #[test]
 fn deploy_checks_the_configuration_files() {
     let home = TempDir::with_prefix("tikv-test-").unwrap();
     let check = |program: PathBuf, config: &str, more: &[&str]| {
         // TiUP skips the check of a program whose help lacks the flag.
-        assert!(run(Command::new(&program).arg("--help")).contains("config-check"));
+        assert!(output_of(Command::new(&program).arg("--help")).contains("config-check"));
 
         std::fs::write(home.path().join("server.toml"), config).unwrap();
         let mut command = Command::new(program);
@@ -93,13 +84,9 @@ fn start_as_the_scripts_do() -> Site {
     site
 }
 
-fn get(site: &Site, path: &str) -> Value {
-    site.api(&format!("GET {path}"), &Value::Null)
-}
-
 /// Returns the store of a machine as `display` lists it, or null.
 fn listed_store(site: &Site, number: usize) -> Value {
-    let listing = get(site, "/stores?state=0&state=1&state=2");
+    let listing = site.get("/stores?state=0&state=1&state=2");
     let mut stores = listing["stores"].as_array().unwrap().iter();
 
     let entry = stores.find(|entry| entry["store"]["address"] == *site.machines[number].addr);
@@ -108,11 +95,8 @@ fn listed_store(site: &Site, number: usize) -> Value {
 
 /// TiUP reads this series, and fails without it.
 fn leader_count(site: &Site, number: usize) -> u64 {
-    let (_, metrics) = site.http(&site.machines[number].status, "GET /metrics", "");
-    let series = r#"tikv_raftstore_region_count{type="leader"} "#;
-
-    let value = metrics.lines().find_map(|line| line.strip_prefix(series));
-    value.unwrap().parse().unwrap()
+    let series = r#"tikv_raftstore_region_count{type="leader"}"#;
+    site.metric(number, series).unwrap()
 }
 
 fn until_ready(site: &Site, number: usize) {
@@ -154,8 +138,7 @@ fn restart_store(site: &mut Site, number: usize) {
     });
 
     site.stop(number);
-    site.restart(number);
-    site.until_serving(number);
+    site.restart_serving(number);
 
     let end = format!("DELETE /schedulers/evict-leader-scheduler-{store_id}");
     site.api(&end, &Value::Null);
@@ -168,11 +151,11 @@ fn display_reload_scale_in_and_prune_have_their_effects() {
     site.write("1");
 
     // `display` and `check --cluster`.
-    assert!(get(&site, "/version")["version"].is_string());
-    assert!(get(&site, "/cluster")["id"].is_u64());
-    assert!(get(&site, "/config")["pd-server"]["dashboard-address"].is_string());
-    assert_eq!(get(&site, "/config/replicate")["location-labels"], "");
-    assert_eq!(get(&site, "/regions/check/miss-peer")["count"], 0);
+    assert!(site.get("/version")["version"].is_string());
+    assert!(site.get("/cluster")["id"].is_u64());
+    assert!(site.get("/config")["pd-server"]["dashboard-address"].is_string());
+    assert_eq!(site.get("/config/replicate")["location-labels"], "");
+    assert_eq!(site.get("/regions/check/miss-peer")["count"], 0);
     assert_eq!(listed_store(&site, PDS)["state_name"], "Up");
 
     // `reload`, `upgrade` and `patch`, for one server of each kind.
@@ -195,10 +178,7 @@ fn display_reload_scale_in_and_prune_have_their_effects() {
     site.make_pd_leader(0);
     site.api("DELETE /members/name/pd2", &Value::Null);
     site.exit(2);
-    assert_eq!(
-        get(&site, "/members")["members"].as_array().unwrap().len(),
-        2
-    );
+    assert_eq!(site.get("/members")["members"].as_array().unwrap().len(), 2);
 
     site.assert_values("1");
 }
@@ -220,9 +200,11 @@ impl Playground {
 
         // With an empty mirror in a directory, TiUP needs no network.
         let mirror = home.path().join("mirror");
-        run(Playground::configure(Command::new(tiup), &home)
-            .args(["mirror", "init"])
-            .arg(&mirror));
+        output_of(
+            Playground::configure(Command::new(tiup), &home)
+                .args(["mirror", "init"])
+                .arg(&mirror),
+        );
         std::fs::create_dir_all(home.path().join("bin")).unwrap();
         std::fs::copy(mirror.join("root.json"), home.path().join("bin/root.json")).unwrap();
 
@@ -294,14 +276,14 @@ async fn playground_serves_and_scales_out() {
 
     let playground = Playground::start(&tiup);
     playground.until_stores(3).await;
-    run(playground.ctl().args(["txn", "put", "greeting", "hello"]));
+    output_of(playground.ctl().args(["txn", "put", "greeting", "hello"]));
 
     let mut scale_out = playground.inside(&playground.program);
-    run(scale_out.args(["--tag=test", "scale-out", "--kv=1"]));
+    output_of(scale_out.args(["--tag=test", "scale-out", "--kv=1"]));
     playground.until_stores(4).await;
 
     assert_eq!(
-        run(playground.ctl().args(["txn", "get", "greeting"])),
+        output_of(playground.ctl().args(["txn", "get", "greeting"])),
         "hello\n"
     );
 }

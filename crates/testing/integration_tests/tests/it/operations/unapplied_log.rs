@@ -1,12 +1,11 @@
 //! Guards and recoveries after a crash that has left the last writes only in the Raft log.
 
 use std::fs;
-use std::process::Command;
 
-use serde_json::json;
 use test_case::test_case;
 
-use super::site::Site;
+use super::old_copy::{ONLY_PD, ONLY_STORE, move_tso_ahead, start_pd_and_store};
+use super::site::{Site, copy_directory};
 
 /// The bits of a timestamp below its physical part.
 pub(super) const LOGICAL_BITS: u32 = 18;
@@ -23,11 +22,7 @@ enum Place {
 pub(super) fn save_engine(site: &Site, number: usize) {
     let dir = &site.machines[number].dir;
 
-    let mut copy = Command::new("cp");
-    copy.arg("-a")
-        .arg(dir.join("db"))
-        .arg(dir.with_extension("db"));
-    assert!(copy.status().unwrap().success());
+    copy_directory(&dir.join("db"), &dir.with_extension("db"));
 }
 
 /// Takes the writes since [`save_engine`] from the database, as a crash does with the memtables of
@@ -43,16 +38,13 @@ fn restart_with_saved_engine(site: &mut Site, number: usize) {
     site.stop(number);
     save_engine(site, number);
 
-    site.restart(number);
-    site.until_serving(number);
+    site.restart_serving(number);
 }
 
 #[test_case("storage.enable-ttl = true"; "to TTL")]
 #[test_case("storage = { api-version = 2, enable-ttl = true }"; "to V2")]
 fn api_version_does_not_change_under_writes_in_the_log(config: &str) {
-    let mut site = Site::new(0, 1);
-    site.start(0, "");
-    site.until_serving(0);
+    let mut site = Site::with_first_of(1);
     restart_with_saved_engine(&mut site, 0);
 
     site.write("1");
@@ -70,17 +62,11 @@ fn api_version_does_not_change_under_writes_in_the_log(config: &str) {
 #[test_case(Place::Engine)]
 #[test_case(Place::OnlyLog)]
 fn recovered_pd_starts_above_commits_that_are_ahead_of_the_clock(place: Place) {
-    let [pd, store] = [0, 1];
-    let mut site = Site::new(1, 1);
-    site.start(pd, "");
-    site.start(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
-    site.until_serving(store);
-    site.until("the first region is split", || {
-        site.api("GET /regions", &().into())["count"] == crate::replicas::FIRST_REGIONS
-    });
+    let [pd, store] = [ONLY_PD, ONLY_STORE];
+    let mut site = start_pd_and_store();
+    site.until_first_split();
 
-    let ahead = site.timestamp() + (TEN_MINUTES_MS << LOGICAL_BITS);
-    site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
+    move_tso_ahead(&site, TEN_MINUTES_MS);
     restart_with_saved_engine(&mut site, store);
 
     site.run("txn put account 7");
@@ -95,10 +81,7 @@ fn recovered_pd_starts_above_commits_that_are_ahead_of_the_clock(place: Place) {
     site.start(store, "");
     site.until_logged(store, "tikv-ctl recover");
 
-    let output = site.run(&format!(
-        "recover --yes --stores {}",
-        site.machines[store].status
-    ));
+    let output = site.run(&site.recover_from(&[store]));
 
     assert_eq!(site.run("txn get account").trim(), "7");
     site.run("txn put account 8");

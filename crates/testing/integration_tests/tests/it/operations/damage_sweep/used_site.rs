@@ -15,7 +15,6 @@ use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
 use crate::encryption;
 use crate::operations::preload::{BAD_SECTOR, Library};
 use crate::operations::site::Site;
-use crate::replicas::FIRST_REGIONS;
 
 /// The machine whose files are damaged.
 pub(super) const DAMAGED: usize = 0;
@@ -106,16 +105,11 @@ impl UsedSite {
         }
 
         match victim {
-            Victim::OnlyServer => {
-                site.start(DAMAGED, "");
-                site.until_serving(DAMAGED);
-            }
+            Victim::OnlyServer => site.start_serving(DAMAGED, ""),
             Victim::OneOfThreeServers => site.start_joined(3),
             Victim::PdServer => start_with_separate_pd(&mut site),
         }
-        site.until("the first region is split", || {
-            site.api("GET /regions", &().into())["count"] == FIRST_REGIONS
-        });
+        site.until_first_split();
 
         let mut used = UsedSite {
             site,
@@ -309,8 +303,7 @@ fn start_with_separate_pd(site: &mut Site) {
     site.until_logged(learner, "PD server started");
     site.kill(learner);
 
-    site.start(store, &format!("--pd-endpoints {pd}"));
-    site.until_serving(store);
+    site.start_serving(store, &format!("--pd-endpoints {pd}"));
 }
 
 /// The content of each file below a directory, by its relative path. Lock files are left out.
