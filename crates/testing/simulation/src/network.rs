@@ -243,6 +243,7 @@ fn check_event(cluster: &Arc<Cluster>, store_id: u64, event: &Event) {
         Event::Corrupt {
             region_id,
             ref what,
+            ..
         } => {
             let line = format!("region {region_id} is corrupt on store {store_id}: {what}");
             let damaged = cluster.damaged_store.load(Ordering::Relaxed);

@@ -58,7 +58,9 @@ pub(super) fn event(event: &Event) -> String {
         Event::LogCompacted { region_id, first } => {
             format!("needs the log of region {region_id} from {first} on")
         }
-        Event::Corrupt { region_id, what } => format!("region {region_id} is corrupt: {what}"),
+        Event::Corrupt {
+            region_id, what, ..
+        } => format!("region {region_id} is corrupt: {what}"),
         Event::Removed { region_id } => format!("removed region {region_id}"),
     }
 }
