@@ -177,4 +177,3 @@ pub(crate) fn timestamps(tikv: &Rc<Tikv>, streams: usize, batch: u32) -> Load<'s
         load::timestamps(&tikv.pd, streams, batch, timing, tikv.pid())
     })
 }
-

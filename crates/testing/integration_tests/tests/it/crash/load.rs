@@ -275,4 +275,3 @@ async fn read_timestamp(task: &mut Task, client: &std::sync::Arc<TransactionClie
     );
     Ok(())
 }
-

@@ -79,4 +79,3 @@ impl<T> Drop for Consumer<T> {
         self.0.0.lock().dropped = true;
     }
 }
-
