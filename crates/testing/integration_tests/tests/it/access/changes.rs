@@ -6,7 +6,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, MethodType, WriteFlags};
 use kvproto::etcdserverpb::{WatchClient, WatchRequest};
 use kvproto::kvrpcpb::GetRequest;
-use kvproto::pdpb::{GetMembersRequest, PdClient};
+use kvproto::pdpb::PdClient;
 use kvproto::tikvpb::TikvClient;
 use serde_json::json;
 use test_cluster::{PdServer, Process, TikvServer, binaries, free_address};
@@ -14,15 +14,17 @@ use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 
 use super::site::{ROOT, Site, TIMEOUT};
-use crate::failures::eventually;
+use crate::change_feed::request_header;
+use crate::failures::{ctl, eventually};
+use crate::operations::site::copy_directory;
+use crate::pages;
 
 const PAGE: &str = include_str!("../../../../../../docs/operate/access.md");
 const DENIED: &str = "permission denied";
 
 /// Runs the page's block that contains `words`, and returns the output of its last command.
 fn run_block(site: &Site, words: &str) -> String {
-    let blocks = PAGE.split("```sh\n").skip(1);
-    let mut blocks = blocks.map(|rest| rest.split("```").next().unwrap());
+    let mut blocks = pages::blocks(PAGE, "sh").into_iter();
     let block = blocks.find(|block| block.contains(words)).unwrap();
 
     let mut output = String::new();
@@ -135,7 +137,7 @@ async fn enforce_is_rejected_while_it_would_lock_out_the_caller_or_a_server() {
 
     site.run_cert("create-node 127.0.0.1 --name other-node");
     let unknown_peer = site.server("other-node", "node-names = ['node']");
-    site.servers.push(unknown_peer.start().await.unwrap());
+    site.add(unknown_peer).await;
     site.fails(ROOT, "access mode enforce", "security.node-names");
 
     site.servers[1].kill().unwrap();
@@ -151,9 +153,8 @@ async fn server_without_a_policy_takes_one_only_from_a_node() {
     let site = Site::start(1, "").await;
 
     let pd = PdClient::new(site.channel(ROOT, site.pd_address(0)));
-    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
     let offer = json!({
-        "cluster-id": members.get_header().cluster_id,
+        "cluster-id": request_header(&pd).cluster_id,
         "policy": {
             "revision": 1,
             "mode": "enforce",
@@ -176,13 +177,11 @@ async fn server_without_a_policy_takes_one_only_from_a_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_joins_a_cluster_that_enforces_roles() {
-    let mut site = Site::start(1, "").await;
-    site.enforce(&["app write --prefix a/"]);
+    let mut site = Site::enforcing(1, &["app write --prefix a/"]).await;
     site.run("app", "txn put a/1 before");
 
     for number in 1..3 {
-        let joining = site.server("node", "").start().await.unwrap();
-        site.servers.push(joining);
+        site.add(site.server("node", "")).await;
         assert!(is_read_denied(&site, number, "guest"));
     }
     site.until_replicated().await;
@@ -195,9 +194,7 @@ async fn server_joins_a_cluster_that_enforces_roles() {
 async fn roles_need_tls() {
     let mut server = TikvServer::start().await.unwrap();
 
-    let mut command = std::process::Command::new(binaries::tikv_ctl().unwrap());
-    command.args(["--pd", &server.pd_endpoints()[0], "access", "mode", "audit"]);
-    let output = command.output().unwrap();
+    let output = ctl(&server.pd_endpoints(), "access mode audit");
 
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
@@ -209,8 +206,7 @@ async fn roles_need_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_that_has_missed_a_revocation_applies_it_before_it_serves() {
-    let mut site = Site::start(3, "").await;
-    site.enforce(&["app read"]);
+    let mut site = Site::enforcing(3, &["app read"]).await;
     assert!(!is_read_denied(&site, 2, "app"));
 
     site.servers[2].stop().await.unwrap();
@@ -234,8 +230,7 @@ async fn store_that_has_missed_a_revocation_applies_it_before_it_serves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_ends_the_streams_to_pd() {
-    let site = Site::start(2, "").await;
-    site.enforce(&["ticdc feed"]);
+    let site = Site::enforcing(2, &["ticdc feed"]).await;
 
     let mut request = WatchRequest::default();
     request
@@ -275,18 +270,11 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
         .unwrap();
 
     // An old copy of PD's directory has the cluster, but no policy.
-    let store = site
-        .server("node", "")
-        .pd_endpoints(pd.address().to_string());
-    site.servers.push(store.start().await.unwrap());
+    let store = site.server("node", "");
+    site.add(store.pd_endpoints(pd.address().to_string())).await;
     pd.kill().unwrap();
     let old_copy = site.dir.path().join("old-copy");
-    let copied = std::process::Command::new("cp")
-        .arg("-a")
-        .arg(pd.data_dir())
-        .arg(&old_copy)
-        .status();
-    assert!(copied.unwrap().success());
+    copy_directory(&pd.data_dir(), &old_copy);
     pd.restart().await.unwrap();
 
     site.enforce(&["app read"]);
@@ -313,16 +301,33 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
 
 #[tokio::test]
 async fn raft_stream_of_a_client_ends_with_enforce() {
-    let site = Site::start(1, "").await;
-    let store = TikvClient::new(site.channel("guest", site.servers[0].client_address()));
+    // A PD member serves Raft only in a group.
+    let site = Site::start(3, "").await;
+    let pd = PdClient::new(site.channel("guest", site.pd_address(0)));
+    let members = pd.get_members(&Default::default()).unwrap();
+    let peer_url = &members.get_leader().get_peer_urls()[0];
+    let (_scheme, pd_peer_address) = peer_url.split_once("://").unwrap();
 
-    let (mut batches, done) = store.batch_raft().unwrap();
-    let empty_batch = (Default::default(), WriteFlags::default());
-    batches.send(empty_batch).await.unwrap();
+    let mut streams = Vec::new();
+    for address in [
+        site.servers[0].client_address(),
+        pd_peer_address.parse().unwrap(),
+    ] {
+        let client = TikvClient::new(site.channel("guest", address));
+        let (mut batches, done) = client.batch_raft().unwrap();
+
+        let empty_batch = (Default::default(), WriteFlags::default());
+        batches.send(empty_batch).await.unwrap();
+        streams.push((client, batches, done));
+    }
 
     site.enforce(&[]);
-    let ended = tokio::time::timeout(time_limit(TIMEOUT), done).await;
-    ended.expect("the stream has stayed open").unwrap_err();
+    for (_, _, done) in &mut streams {
+        let ended = tokio::time::timeout(time_limit(TIMEOUT), done).await;
+        let error = ended.expect("the stream has stayed open").unwrap_err();
+
+        assert!(!error.to_string().contains("UNIMPLEMENTED"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -331,11 +336,8 @@ async fn server_without_a_policy_takes_settings_only_from_a_node() {
     let home = site.dir.path();
     let status = free_address();
 
-    let [ca, cert, key] = site.files("node").map(|path| path.display().to_string());
     let config = home.join("joining.toml");
-    let security =
-        format!("[security]\nca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}");
-    fs::write(&config, security).unwrap();
+    fs::write(&config, site.security("node")).unwrap();
 
     // No PD responds there.
     let arguments = [
