@@ -110,7 +110,7 @@ proptest! {
     ) {
         let world = World::new(1);
         for key in [0u8, 2, 4] {
-            world.put_raw( &[b'k', key], &[b'v', key]);
+            world.put_raw(&[b'k', key], &[b'v', key]);
         }
         let gets: Vec<RawGetCommand> = picks
             .iter()
