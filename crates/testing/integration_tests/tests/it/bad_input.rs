@@ -225,21 +225,25 @@ async fn empty_keys_are_keys() {
     let none = Vec::new;
     let one = || vec![b"k".to_vec(), Vec::new()].into();
 
-    scene
-        .serve::<RawBatchPutRequest>(|r| r.mut_pairs().push(pair(b"", b"v")))
-        .await;
-    for_each_request!(R in [
-        GetRequest, MvccGetByKeyRequest, RawPutRequest, RawGetRequest, RawCASRequest,
-        RawDeleteRequest,
-    ] {
+    for_each_request!(R in [GetRequest, MvccGetByKeyRequest, RawPutRequest, RawGetRequest] {
         scene.serve::<R>(|r| r.set_key(none())).await;
     });
     for_each_request!(R in [
         BatchGetRequest, BufferBatchGetRequest, BatchRollbackRequest, RawBatchGetRequest,
-        RawBatchDeleteRequest,
     ] {
         scene.serve::<R>(|r| r.set_keys(one())).await;
     });
+    scene
+        .serve::<RawBatchPutRequest>(|r| r.mut_pairs().push(pair(b"", b"v")))
+        .await;
+    scene.serve::<RawCASRequest>(|r| r.set_key(none())).await;
+
+    // The deletions come last, so that the raw reads above find the empty key.
+    scene
+        .serve::<RawBatchDeleteRequest>(|r| r.set_keys(one()))
+        .await;
+    scene.serve::<RawDeleteRequest>(|r| r.set_key(none())).await;
+
     scene.end().await;
 }
 
