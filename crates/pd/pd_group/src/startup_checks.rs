@@ -64,14 +64,7 @@ pub(crate) async fn reject_foreign_members(
         if response != Err(cluster_control::Error::Unimplemented) {
             return Ok(());
         }
-
-        // Any other gRPC server may have taken over the address.
-        match channels.members_if_reachable(&url).await {
-            Ok(known) if known.get_header().get_cluster_id() == identity.cluster_id => {
-                Err(foreign_pd(&url))
-            }
-            _ => Ok(()),
-        }
+        reject_foreign_pd(&url, identity.cluster_id, channels).await
     };
 
     let mut others = records::all(engine)?;
@@ -82,12 +75,21 @@ pub(crate) async fn reject_foreign_members(
     Ok(())
 }
 
-/// Returns the rejection of the PD at `url`, which lacks `Hello`.
-pub(crate) fn foreign_pd(url: &str) -> Error {
-    Error::Refused(format!(
+/// Fails if the server at `url`, which lacks `Hello`, is a PD of this cluster. A new server has
+/// the cluster id 0, and rejects the PD of any cluster.
+pub(crate) async fn reject_foreign_pd(url: &str, cluster_id: u64, channels: &Channels) -> Result<()> {
+    // Any other gRPC server may have taken over the address.
+    let Ok(known) = channels.members_if_reachable(url).await else {
+        return Ok(());
+    };
+    if cluster_id != 0 && cluster_id != known.get_header().get_cluster_id() {
+        return Ok(());
+    }
+
+    Err(Error::Refused(format!(
         "the PD at {url} is of a release before 0.1.2: {UPGRADE_STEP}. If it is TiKV's PD, use it \
          with --pd-endpoints, or replace it: see docs/start/coming-from-tikv.md"
-    ))
+    )))
 }
 
 /// Logs a warning if the `join` URLs belong to another cluster than the existing metadata. The
@@ -228,6 +230,9 @@ mod tests {
 
         let (_of_another_cluster, url) = serve(&env, create_pd(OldPd { cluster_id: 8 }));
         start_beside(&url).unwrap();
+
+        let new_server_joins = block_on(reject_foreign_pd(&url, 0, &channels));
+        assert!(new_server_joins.is_err());
 
         let (_old, url) = serve(&env, create_pd(OldPd { cluster_id: 7 }));
         let reason = start_beside(&url).unwrap_err().to_string();

@@ -200,6 +200,13 @@ impl<E: KvEngine> Running<E> {
             {
                 return Ok(Search::Found);
             }
+
+            for url in &self.local.configured {
+                if responses.get(url) == Some(&Err(CallError::Unimplemented)) {
+                    startup_checks::reject_foreign_pd(url, wanted, &self.local.channels).await?;
+                }
+            }
+
             let mut failures = responses
                 .iter()
                 .filter_map(|(url, it)| Some((url, it.as_ref().err()?)));
@@ -208,7 +215,9 @@ impl<E: KvEngine> Running<E> {
                 .all(|it| *it == Err(CallError::Unimplemented))
                 && let Some((url, _)) = failures.next()
             {
-                return Err(self.cannot_join(url).await);
+                return Err(Error::Refused(format!(
+                    "{url} is not the client port of PD: join the address that clients use, by default port 2379"
+                )));
             }
             learned.extend(
                 hellos()
@@ -235,16 +244,6 @@ impl<E: KvEngine> Running<E> {
                 tracing::warn!(?missing, hint, "waiting for other PD servers");
             }
             self.runtime.timer.sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Returns the error for a gRPC server at `url` that lacks `Hello`.
-    async fn cannot_join(&self, url: &str) -> Error {
-        match self.local.channels.members_if_reachable(url).await {
-            Ok(_) => startup_checks::foreign_pd(url),
-            Err(_) => Error::Refused(format!(
-                "{url} is not the client port of PD: join the address that clients use, by default port 2379"
-            )),
         }
     }
 
