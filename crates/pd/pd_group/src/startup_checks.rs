@@ -77,7 +77,11 @@ pub(crate) async fn reject_foreign_members(
 
 /// Fails if the server at `url`, which lacks `Hello`, is a PD of this cluster. A new server has
 /// the cluster id 0, and rejects the PD of any cluster.
-pub(crate) async fn reject_foreign_pd(url: &str, cluster_id: u64, channels: &Channels) -> Result<()> {
+pub(crate) async fn reject_foreign_pd(
+    url: &str,
+    cluster_id: u64,
+    channels: &Channels,
+) -> Result<()> {
     // Any other gRPC server may have taken over the address.
     let Ok(known) = channels.members_if_reachable(url).await else {
         return Ok(());
