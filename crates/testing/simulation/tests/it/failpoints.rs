@@ -13,7 +13,7 @@ const SEEDS: u64 = 400;
 
 /// The mutants of the gate, which almost any seed detects.
 const GATE_MUTANTS: [&str; 4] = [
-    "pd_tso_bound_not_loaded",
+    "raftstore_lease_without_end",
     "raftstore_log_unsynced",
     "raftstore_reply_before_commit",
     "raftstore_store_failure_ignored",
