@@ -106,7 +106,8 @@ impl Default for RaftstoreConfig {
 
 impl RaftstoreConfig {
     pub(crate) fn validate(&self, problems: &mut Vec<Problem>) {
-        let (low, high) = (Duration::from_millis(100), Duration::from_secs(3600));
+        let low = Duration::from_millis(100);
+        let high = Duration::from_secs(3600);
         for (key, value) in [
             (
                 "raftstore.pd-heartbeat-tick-interval",
@@ -119,10 +120,14 @@ impl RaftstoreConfig {
         ] {
             duration_within(problems, key, value, low, high);
         }
+
         let key = "raftstore.raft-base-tick-interval";
-        let (low, high) = (Duration::from_millis(10), Duration::from_secs(60));
+        let low = Duration::from_millis(10);
+        let high = Duration::from_secs(60);
         duration_within(problems, key, &self.raft_base_tick_interval, low, high);
-        let (heartbeat, election) = (self.raft_heartbeat_ticks, self.raft_election_timeout_ticks);
+
+        let heartbeat = self.raft_heartbeat_ticks;
+        let election = self.raft_election_timeout_ticks;
         within(
             problems,
             "raftstore.raft-heartbeat-ticks",
@@ -132,16 +137,18 @@ impl RaftstoreConfig {
         );
         let key = "raftstore.raft-election-timeout-ticks";
         within(problems, key, &election, &(heartbeat + 1), &1000);
-        let (low, high) = (
-            Duration::from_millis(10),
-            liveness::SUPPORT_DURATION_MAX / 3,
-        );
+
+        let low = Duration::from_millis(10);
+        let high = liveness::SUPPORT_DURATION_MAX / 3;
         let interval = &self.store_liveness_interval;
         let key = "raftstore.store-liveness-interval";
         duration_within(problems, key, interval, low, high);
-        let (low, high) = (interval.0.saturating_mul(3), liveness::SUPPORT_DURATION_MAX);
+
+        let low = interval.0.saturating_mul(3);
+        let high = liveness::SUPPORT_DURATION_MAX;
         let key = "raftstore.store-liveness-timeout";
         duration_within(problems, key, &self.store_liveness_timeout, low, high);
+
         for (key, value) in [
             ("raft-log-gc-threshold", self.raft_log_gc_threshold),
             ("raft-log-gc-count-limit", self.raft_log_gc_count_limit),

@@ -204,7 +204,8 @@ impl ServerConfig {
         if self.snap_io_max_bytes_per_sec.0 != 0 {
             let key = "server.snap-io-max-bytes-per-sec";
             let speed = &self.snap_io_max_bytes_per_sec;
-            let (low, high) = (ReadableSize::mb(1), ReadableSize(i64::MAX as u64));
+            let low = ReadableSize::mb(1);
+            let high = ReadableSize(i64::MAX as u64);
             within(problems, key, speed, &low, &high);
         }
     }
@@ -248,7 +249,8 @@ impl ServerConfig {
         );
         if self.grpc_memory_pool_quota.0 != 0 {
             let quota = &self.grpc_memory_pool_quota;
-            let (low, high) = (ReadableSize::mb(8), ReadableSize(i64::MAX as u64));
+            let low = ReadableSize::mb(8);
+            let high = ReadableSize(i64::MAX as u64);
             within(
                 problems,
                 "server.grpc-memory-pool-quota",

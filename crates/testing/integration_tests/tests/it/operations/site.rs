@@ -502,7 +502,10 @@ impl Site {
                 .block_on(client.batch_get((0..KEYS).map(key)))
                 .ok()
         });
-        let values: Vec<_> = clients::texts(found).into_iter().map(|it| it.1).collect();
+        let values: Vec<_> = clients::texts(found)
+            .into_iter()
+            .map(|(_, text)| text)
+            .collect();
         assert_eq!(values, [value; KEYS]);
     }
 
