@@ -156,7 +156,7 @@ impl Stores {
                 "version should compatible with version {cluster}, got {store_version}"
             )));
         }
-        if version::has_outdated_revision(&request) {
+        if version::has_outdated_revision(&request) && !self.is_before_upgrade(store_id) {
             return Err(Error::Refused(format!(
                 "store {store_id} at {} has version {store_version}, of a release before 0.1.4: {}",
                 request.get_address(),
@@ -178,6 +178,15 @@ impl Stores {
         let mut changes = vec![Change::StorePut(Box::new(store))];
         changes.extend(self.plan_cluster_version(store_id, &store_version));
         Ok(changes)
+    }
+
+    /// Returns whether this store is known, and no store has been upgraded yet. It must be able to
+    /// restart with its old release then, because the new one does not start beside the others.
+    fn is_before_upgrade(&self, store_id: u64) -> bool {
+        let stores = self.stores.values().map(|info| &info.store);
+        let mut remaining = stores.filter(|store| !is_gone(store));
+
+        self.stores.contains_key(&store_id) && remaining.all(version::is_outdated)
     }
 
     fn check_addresses(&self, store: &Store) -> Result<()> {

@@ -68,6 +68,21 @@ fn bad_stores_are_rejected(bad: Store, words: &str) {
 }
 
 #[test]
+fn outdated_store_restarts_until_another_one_is_upgraded() {
+    let outdated = |id| store(id, &format!("a:{id}"), "8.5.5+raft.4");
+    let mut stores = Stores::default();
+    stores.put(outdated(1));
+    stores.put(outdated(2));
+
+    put(&mut stores, outdated(1)).unwrap();
+    put(&mut stores, outdated(3)).unwrap_err();
+
+    put(&mut stores, store(2, "a:2", "8.5.5+raft.5")).unwrap();
+    let text = put(&mut stores, outdated(1)).unwrap_err().to_string();
+    assert!(text.contains(version::UPGRADE_STEP), "{text}");
+}
+
+#[test]
 fn peer_addresses_are_unique_when_given() {
     let mut stores = Stores::default();
     let mut first = store(1, "a:1", "8.5.5");
