@@ -90,7 +90,8 @@ impl Consistency {
         facts.peer_state().check_leader().map_err(rejections::of)?;
 
         if facts.may_have_tikv_store() {
-            let reason = "not all stores support consistency checks: finish the upgrade first";
+            let reason = "not all stores support consistency checks: finish the upgrade first, \
+                or retry after the next store heartbeat if it has just ended";
             return Err(facts.invalid(reason));
         }
         if self.is_checking() {
