@@ -10,6 +10,8 @@ use protobuf::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::Protection;
+
 /// Far above the field numbers of kvproto.
 const FIELD: u32 = 20_160;
 
@@ -44,6 +46,12 @@ pub struct StoreProfile {
     pub can_host_pd: bool,
     /// The client URLs of that member, or of the proxy that the server runs in its place.
     pub pd_urls: Vec<String>,
+    /// How the store writes its files. Earlier releases do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
+    /// Whether the store rejects a backup or a log that has no key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backups_need_key: bool,
 }
 
 impl Extension for StoreProfile {

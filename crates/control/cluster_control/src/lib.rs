@@ -4,6 +4,7 @@
 pub mod access_policy;
 mod digest;
 mod discard;
+pub mod encryption;
 pub mod extension;
 pub mod feeds;
 pub mod floors;

@@ -7,6 +7,7 @@ mod load;
 
 pub use gc::saved_safe_point_key;
 
+use cluster_control::encryption;
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};
 use kvproto::pdpb::{RegionHeartbeatRequest, SplitID, StoreStats};
 use pd_etcd::{Error, EtcdState, Result};
@@ -199,7 +200,36 @@ impl PdState {
     /// Plans registering or updating a store.
     pub fn plan_put_store(&self, store: Store) -> Result<Vec<Change>> {
         self.check_bootstrapped()?;
+        self.check_encryption(&store)?;
         self.stores.plan_put(store)
+    }
+
+    /// Fails if `store` would get the data of an encrypted cluster in plain text.
+    fn check_encryption(&self, store: &Store) -> Result<()> {
+        if let Some(known) = self.stores.get(store.get_id()) {
+            return match encryption::rejection_of_restart(store, &known.store) {
+                Some(reason) => Err(Error::Refused(reason)),
+                None => Ok(()),
+            };
+        }
+
+        let registered = self.stores.iter().map(|info| &info.store);
+        let Some(reason) = encryption::rejection_of_new_store(store, registered) else {
+            return Ok(());
+        };
+
+        // After a recovery of PD, an unknown store may have had replicas all along, and regions may
+        // need it for a quorum. Only a region map without holes proves that it has none.
+        self.check_regions_loaded()?;
+        let all_keys: (&[u8], &[u8]) = (b"", b"");
+        let whole_map =
+            self.regions
+                .scan_ranges([all_keys].into_iter(), usize::MAX, Coverage::Whole);
+        if whole_map.is_err() || self.regions_on(store.get_id()).next().is_some() {
+            return Ok(());
+        }
+
+        Err(Error::Refused(reason))
     }
 
     /// The regions that have a peer on this store.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use engine_traits::KvEngine;
 use futures::StreamExt as _;
 use futures::channel::oneshot;
@@ -64,6 +65,7 @@ pub(crate) struct Announcement<E: KvEngine> {
     pub(crate) roster: Arc<Roster<E>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) me: pdpb::Member,
+    pub(crate) protection: Option<Protection>,
     /// URLs of further members to contact.
     pub(crate) join: Vec<String>,
     pub(crate) runtime: Runtime,
@@ -151,7 +153,13 @@ impl<E: KvEngine> Announcement<E> {
 
     async fn register(&self, url: &str) -> Result<(), RegisterError> {
         let cluster_id = self.roster.identity.cluster_id;
-        let registering = Box::pin(register(&self.channels, url, cluster_id, &self.me));
+        let registering = Box::pin(register(
+            &self.channels,
+            url,
+            cluster_id,
+            &self.me,
+            self.protection,
+        ));
         let registered = select(registering, Box::pin(self.poll_members(url))).await;
         let (registered, _) = registered.factor_first();
         registered.map(drop)

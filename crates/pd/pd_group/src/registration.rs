@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
+use cluster_control::extension::Extension as _;
 use futures::future::BoxFuture;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
 use grpcio::{
@@ -67,10 +69,15 @@ pub(crate) async fn register(
     url: &str,
     cluster_id: u64,
     me: &Member,
+    protection: Option<Protection>,
 ) -> Result<GetMembersResponse, RegisterError> {
     let mut request = GetMembersResponse::default();
     request.mut_header().set_cluster_id(cluster_id);
     request.mut_members().push(me.clone());
+    if let Some(protection) = protection {
+        protection.attach(&mut request);
+    }
+
     let request =
         bytes_of(&request).map_err(|status| RegisterError::Retryable(status.to_string()))?;
     let response = call(channels, url, None, request).await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
 use cluster_control::Floors;
+use cluster_control::encryption::Protection;
 use data_files::DataFiles;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
@@ -46,7 +47,8 @@ pub struct Options<E> {
     /// The URLs of the servers that form a new cluster, including this one. They found it once all
     /// of them respond, unless one belongs to a cluster already.
     pub initial_cluster: Vec<String>,
-    /// Whether the servers of `initial_cluster` found it only after `tikv-ctl init`.
+    /// Whether the server, alone or with those of `initial_cluster`, founds a cluster only on
+    /// `tikv-ctl init`.
     pub waits_for_init: bool,
     /// Whether to continue the cluster as its only member, after the quorum is lost for good.
     pub force_new_cluster: bool,
@@ -58,6 +60,8 @@ pub struct Options<E> {
     pub defers_port: bool,
     /// Opens the files of the Raft log and of snapshots.
     pub data_files: DataFiles,
+    /// How a `pd-server` writes its files. An embedded server has none: PD checks its store.
+    pub protection: Option<Protection>,
     /// Called with the reason when the group removes or rejects a running server that has no
     /// [`Host`]. The server has stopped by then.
     pub on_rejected: FatalHandler,
@@ -83,6 +87,7 @@ impl<E> Options<E> {
             host: None,
             defers_port: false,
             data_files,
+            protection: None,
         }
     }
 }

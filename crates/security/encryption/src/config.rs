@@ -1,5 +1,5 @@
-//! The keys of `[security.encryption]`. They are TiKV's, except for the master key of a program.
-//! This module reads no file.
+//! The keys of `[security.encryption]`. They are TiKV's, except for the master key of a program and
+//! the choices of plain text. This module reads no file.
 
 use std::path::PathBuf;
 
@@ -107,6 +107,11 @@ pub struct Config {
     /// The key that wrapped them before. It is needed until the server has rewrapped them once.
     #[schemars(with = "serde_json::Value")]
     pub previous_master_key: MasterKeyConfig,
+    /// Whether a server without a cipher may decrypt its encrypted files, and may join an encrypted
+    /// cluster. Set it to turn encryption off.
+    pub allow_plaintext_data: bool,
+    /// Whether a store with a cipher writes backups and logs that have no key.
+    pub allow_plaintext_backups: bool,
 }
 
 impl Default for Config {
@@ -116,6 +121,8 @@ impl Default for Config {
             data_key_rotation_period: ROTATION_PERIOD_DEFAULT,
             master_key: MasterKeyConfig::default(),
             previous_master_key: MasterKeyConfig::default(),
+            allow_plaintext_data: false,
+            allow_plaintext_backups: false,
         }
     }
 }
@@ -136,6 +143,11 @@ impl Config {
     /// Returns whether new files are encrypted.
     pub fn is_enabled(&self) -> bool {
         self.data_encryption_method != Method::Plaintext
+    }
+
+    /// Returns whether the store rejects a backup or a log that has no key.
+    pub fn backups_need_key(&self) -> bool {
+        self.is_enabled() && !self.allow_plaintext_backups
     }
 
     /// Returns every invalid setting.

@@ -45,6 +45,17 @@ pub enum Error {
         /// The path that the key file has, or should have.
         key_file: PathBuf,
     },
+    /// The configuration has no cipher, and does not say that encryption is to be turned off.
+    #[error(
+        "{} is encrypted, and the server would now write plain text: set \
+         security.encryption.data-encryption-method, or turn encryption off with \
+         security.encryption.allow-plaintext-data = true",
+        path.display()
+    )]
+    NoCipher {
+        /// An encrypted file.
+        path: PathBuf,
+    },
     /// The key file or the header of a file is damaged.
     #[error("{} is corrupt: {reason}", path.display())]
     Corrupt {

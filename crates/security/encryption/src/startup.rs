@@ -58,6 +58,14 @@ pub(crate) fn open_keys(layout: &Layout, config: &Config, clock: Clock) -> Resul
         return Err(lost_data_key(layout, &path));
     }
 
+    // A configuration that has only lost its cipher must not decrypt the directory.
+    if !config.is_enabled()
+        && !config.allow_plaintext_data
+        && let Some(path) = first_file_without_key(layout, None)?
+    {
+        return Err(Error::NoCipher { path });
+    }
+
     // A crash may have come between the last rename of the key file and the sync of its name.
     directory::sync_parent(&layout.key_file)?;
     directory::remove_staged(&layout.directories)?;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cluster_control::access_policy::CHECKS_ROLES;
+use cluster_control::encryption::{Protection, rejection_of_new_store};
 use cluster_control::extension::StoreProfile;
 use cluster_control::settings::{self, Conflict};
 use grpcio::Environment;
@@ -18,7 +19,8 @@ use security::Security;
 use super::duplicate_store::is_running_at;
 use crate::{Error, Result};
 
-/// Returns the settings that must be the same on all stores, and the URLs of the embedded PD.
+/// Returns the settings that must be the same on all stores, the URLs of the embedded PD, and how
+/// the store encrypts.
 pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> StoreProfile {
     let (storage, raft) = (&config.storage, &config.raftstore);
     let api_version = if storage.format() == api_version::ApiVersion::V2 {
@@ -47,6 +49,10 @@ pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> 
             config.pd.embedded.max_members.to_string(),
         )
     });
+
+    let at_rest = &config.security.encryption;
+    let protection = Protection::of_settings(at_rest.is_enabled(), at_rest.allow_plaintext_data);
+
     StoreProfile {
         settings: shared
             .into_iter()
@@ -57,6 +63,8 @@ pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> 
         pd_urls: pd_server
             .map(|it| it.client_urls().to_vec())
             .unwrap_or_default(),
+        protection: Some(protection),
+        backups_need_key: at_rest.backups_need_key(),
     }
 }
 
@@ -107,6 +115,14 @@ impl Admission<'_> {
             ));
         }
         stores.retain(|it| !is_gone(it));
+
+        // PD would reject the store too, but only after its directory has got an identity.
+        if id == 0
+            && let Some(reason) = rejection_of_new_store(store, &stores)
+        {
+            return Err(Error::Rejected(reason));
+        }
+
         // A copy of the only store together with its PD is a separate cluster.
         if let Some(known) = known
             .as_ref()

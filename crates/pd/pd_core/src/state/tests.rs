@@ -1,5 +1,7 @@
 //! Tests of the whole state: bootstrap, splits, heartbeats, and recovery after a restart.
 
+use cluster_control::encryption::Protection;
+use cluster_control::extension::{Extension as _, StoreProfile};
 use engine_mem::MemEngine;
 use kvproto::keyspacepb::KeyspaceState;
 use kvproto::metapb::Peer;
@@ -125,6 +127,54 @@ fn bootstrap_is_checked(spoil: fn(&mut Store, &mut Region), words: &str) {
     let error = PdState::default().plan_bootstrap(77, store, region, 5);
     let text = error.unwrap_err().to_string();
     assert!(text.contains(words), "{text}");
+}
+
+fn register(disk: &mut Disk, store_id: u64, protection: Protection) -> Result<()> {
+    let profile = StoreProfile {
+        protection: Some(protection),
+        ..StoreProfile::default()
+    };
+    let mut request = store(store_id, &format!("host-{store_id}:20160"), "8.5.5");
+    profile.attach(&mut request);
+
+    let changes = disk.state.plan_put_store(request)?;
+    disk.commit(changes);
+    Ok(())
+}
+
+#[test]
+fn encrypted_cluster_rejects_a_new_plain_store_also_after_a_restart() {
+    let mut disk = Disk::bootstrapped();
+    register(&mut disk, 4, Protection::Plain).unwrap();
+    register(&mut disk, 1, Protection::Encrypted).unwrap();
+    disk.restart();
+
+    // The rolling restart has not reached store 4 yet.
+    register(&mut disk, 4, Protection::Plain).unwrap();
+
+    for store_id in [1, 5] {
+        let error = register(&mut disk, store_id, Protection::Plain).unwrap_err();
+        assert!(error.to_string().contains("in plain text"), "{error}");
+    }
+    register(&mut disk, 5, Protection::PlainByChoice).unwrap();
+}
+
+#[test]
+fn recovered_pd_admits_the_plain_stores_that_may_have_replicas() {
+    let mut disk = Disk::bootstrapped();
+    register(&mut disk, 1, Protection::Encrypted).unwrap();
+
+    let mut region = first_region();
+    region.mut_region_epoch().set_conf_ver(2);
+    region.mut_peers().push(peer(6, 4));
+    disk.heartbeat(region.clone(), 6).unwrap();
+    register(&mut disk, 4, Protection::Plain).unwrap();
+
+    // PD does not know the regions from this key on.
+    region.mut_region_epoch().set_version(2);
+    region.set_end_key("m".into());
+    disk.heartbeat(region, 6).unwrap();
+    register(&mut disk, 5, Protection::Plain).unwrap();
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod removal;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::encryption::{Protection, rejection_of_new_member};
 use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, Either, FutureExt as _, select};
@@ -44,6 +45,8 @@ pub(crate) struct Leader<E: KvEngine> {
     /// Serializes membership changes.
     pub(crate) changing: Arc<Mutex<()>>,
     pub(crate) members_max: usize,
+    /// How this member writes its files.
+    pub(crate) protection: Option<Protection>,
     /// The store whose server may add a member although the group is full.
     pub(crate) invited: Arc<parking_lot::Mutex<Option<u64>>>,
 }
@@ -56,6 +59,7 @@ impl<E: KvEngine> Clone for Leader<E> {
             channels: self.channels.clone(),
             changing: self.changing.clone(),
             members_max: self.members_max,
+            protection: self.protection,
             invited: self.invited.clone(),
         }
     }
@@ -83,7 +87,16 @@ impl<E: KvEngine> Leader<E> {
         {
             return Err(permanent(reason));
         }
+
         let member_id = candidate.get_member_id();
+        let is_new = !self.member.members().contains(&member_id);
+        if is_new
+            && let Some(reason) =
+                rejection_of_new_member(&request, self.protection, &instance.stores())
+        {
+            return Err(permanent(reason));
+        }
+
         // The server has lost the metadata of its former member.
         for former in self.roster.members().map_err(retryable)? {
             if former.get_member_id() != member_id && has_same_host(&former, &candidate) {
@@ -92,7 +105,6 @@ impl<E: KvEngine> Leader<E> {
                     .map_err(retryable)?;
             }
         }
-        let is_new = !self.member.members().contains(&member_id);
         let known = records::of(self.member.metadata(), member_id).map_err(retryable)?;
         if known.as_ref() != Some(&candidate) {
             let mut batch = MetaBatch::default();

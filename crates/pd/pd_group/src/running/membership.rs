@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use data_files::{DirAccess, create_dir_durably};
+use data_files::create_dir_durably;
 use engine_traits::KvEngine;
 use futures::future::{Either, FutureExt as _, pending, select};
 use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
@@ -83,6 +83,7 @@ impl<E: KvEngine> Running<E> {
             channels: Arc::clone(&self.local.channels),
             changing: Arc::default(),
             members_max: self.options.members_max,
+            protection: self.options.protection,
             invited: Arc::default(),
         };
         let exit = self.register_and_serve(&leader, is_joining, shutdown).await;
@@ -203,7 +204,7 @@ impl<E: KvEngine> Running<E> {
         let failed =
             |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft group: {error}"));
         for dir in [&log, &snapshots, &own] {
-            create_dir_durably(dir, DirAccess::Umask)
+            create_dir_durably(dir)
                 .map_err(|error| failed(&format!("{}: {error}", dir.display())))?;
         }
         member_dir::log_owner(roster.identity).record(&log);
@@ -285,6 +286,7 @@ impl<E: KvEngine> Running<E> {
             roster: Arc::clone(roster),
             channels: Arc::clone(&self.local.channels),
             me: roster.me(),
+            protection: self.options.protection,
             join: self.options.join.clone(),
             runtime: self.runtime.clone(),
         };

@@ -2,8 +2,9 @@
 //! request its metadata is converted to that of a member (`directory`). Behind a fence, it only
 //! waits for the request that lifts it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use cluster_control::encryption::{Protection, rejection_of_new_member};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, Either, FutureExt as _, ready, select};
 use grpcio::{RpcStatus, RpcStatusCode};
@@ -11,6 +12,7 @@ use kvproto::pdpb;
 use parking_lot::Mutex;
 use pd::{Error, Frontend, Group, PdInstance, Result};
 use pd_etcd::meta_store::EngineMetaStore;
+use pd_health::MemberHealth;
 use tokio::sync::Notify;
 
 use super::{Exit, Running};
@@ -125,6 +127,8 @@ impl<E: KvEngine> Running<E> {
         roster.set_serving(Some((0, Arc::new(admits))));
         let alone = Arc::new(Alone {
             roster: Arc::clone(roster),
+            instance: Arc::downgrade(instance),
+            protection: self.options.protection,
             wanted: Notify::new(),
             error: Mutex::default(),
         });
@@ -163,6 +167,9 @@ impl<E: KvEngine> Running<E> {
 /// The group of a standalone PD.
 struct Alone<E: KvEngine> {
     roster: Arc<Roster<E>>,
+    instance: Weak<PdInstance>,
+    /// How this server writes its files.
+    protection: Option<Protection>,
     /// Notified of each valid join request.
     wanted: Notify,
     /// The reason why joining is impossible.
@@ -193,6 +200,15 @@ impl<E: KvEngine> Alone<E> {
         if let Some(reason) = conflict(&[self.roster.me()], &candidate) {
             return permanent(reason);
         }
+
+        let Some(instance) = self.instance.upgrade() else {
+            return RpcStatus::new(RpcStatusCode::UNAVAILABLE);
+        };
+        if let Some(reason) = rejection_of_new_member(request, self.protection, &instance.stores())
+        {
+            return permanent(reason);
+        }
+
         self.wanted.notify_one();
         let ready = "PD is preparing to accept members: retry the request".to_owned();
         RpcStatus::with_message(
@@ -213,6 +229,13 @@ impl<E: KvEngine> Group for Alone<E> {
 
     fn hand_over(&self, _: Option<u64>) -> BoxFuture<'static, Result<()>> {
         ready(Err(Error::Refused("PD has only one member".to_owned()))).boxed()
+    }
+
+    fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
+        let mut health = MemberHealth::new(self.roster.me());
+        health.is_insecure = self.roster.local.is_insecure;
+
+        ready(vec![health]).boxed()
     }
 
     fn displaced_cluster(&self) -> Option<u64> {

@@ -126,8 +126,10 @@ fn note_encryption(survey: &Survey, found: &mut Findings) {
 
     for (name, status) in statuses {
         if is_enabled_anywhere && !status.is_enabled {
-            let text = format!("{name} does not encrypt its data, unlike other stores");
-            found.notes.push(text);
+            found.notes.push(format!(
+                "{name} does not encrypt its data, unlike other stores, until it restarts with \
+                 their [security.encryption]"
+            ));
         }
 
         let mib = status.unconverted_bytes().div_ceil(1 << 20);

@@ -100,6 +100,7 @@ fn crash_at_any_step_loses_no_file() {
 
     let mut turned_off = home.config("b");
     turned_off.data_encryption_method = Method::Plaintext;
+    turned_off.allow_plaintext_data = true;
 
     let changes = [
         (&turned_on, Step::Restart),

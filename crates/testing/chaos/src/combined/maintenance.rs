@@ -78,6 +78,13 @@ impl Run<'_> {
         for number in lost {
             self.cluster.servers[number].wipe()?;
             self.cluster.servers[number].program = binaries::tikv_server()?;
+
+            // The upgraded servers encrypt already, so the cluster rejects a new one that does not.
+            let profile = &self.world.profile;
+            if profile.is_encrypted && profile.has(Operation::Upgrade) {
+                let home = self.cluster.servers[number].home();
+                self.world.at_rest.configure(home, 0)?;
+            }
         }
         self.log(&format!("servers {lost:?} are lost"));
 
