@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api_version::ApiVersion;
+use cluster_control::encryption::{BACKUP_NEEDS_KEY, is_plaintext};
 use cluster_control::extension::Extension as _;
 use cluster_control::transfer::Frame;
 use cluster_control::{DigestRequest, PartDigests};
@@ -126,6 +127,12 @@ impl<'a, E: KvEngine> Job<'a, E> {
         }
         Cipher::new(request.get_cipher_info(), &[0; IV_BYTES])?;
         let backend = request.get_storage_backend();
+
+        // With the `noop` backend the store returns only totals and digests.
+        if store.needs_key && !backend.has_noop() && is_plaintext(request.get_cipher_info()) {
+            return Err(Error::failed(BACKUP_NEEDS_KEY));
+        }
+
         let has_storage = has_storage(request, responses);
         Ok(Job {
             scan: scan_of(

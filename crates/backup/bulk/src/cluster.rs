@@ -2,13 +2,14 @@
 
 use api_version::ApiVersion;
 use client::ToolClient;
+use cluster_control::encryption::{BACKUP_NEEDS_KEY, backups_need_key};
 use cluster_control::settings::settings_of;
 use futures::executor::block_on;
 use kvproto::metapb::Store;
 use pd_client::{PdClient as _, may_have_tikv_store};
 
 use crate::keys::Keys;
-use crate::{Error, KeyKind, Monitor, Result};
+use crate::{Error, KeyKind, Location, Monitor, Result};
 
 /// A connection to a cluster, on which jobs run.
 pub struct Cluster {
@@ -87,6 +88,15 @@ impl Cluster {
             kind,
             api_version: self.api_version,
         })
+    }
+
+    /// Fails if the stores would reject a backup or a log in `to` for the lack of a key. They would
+    /// do so only after the destination has been reserved.
+    pub(crate) fn check_has_key(&self, to: &Location) -> Result<()> {
+        if !to.has_key() && backups_need_key(&self.stores) {
+            return Err(Error::Invalid(BACKUP_NEEDS_KEY.to_owned()));
+        }
+        Ok(())
     }
 
     pub(crate) fn store_count(&self) -> usize {

@@ -27,6 +27,8 @@ pub struct LogBackupParts<E: KvEngine> {
     pub client_config: Box<dyn Fn() -> client::Config + Send + Sync>,
     /// The storages to which the store may write.
     pub policy: Policy,
+    /// Whether the store pauses a task whose log would not be encrypted.
+    pub needs_key: bool,
     /// Stops the recording and the streams.
     pub shutdown: Shutdown,
     /// Ends the stream of a caller that loses its role.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
+use cluster_control::encryption::{BACKUP_NEEDS_KEY, is_plaintext};
 use cluster_control::log_task::LONG_BARRIER_TTL;
 use cluster_control::{KeyspaceDefinition, log_task};
 use engine_traits::KvEngine;
@@ -189,6 +190,9 @@ impl Duty {
     ) -> Result<Activity> {
         if let Some(problem) = self.task.problem() {
             return Ok(Activity::Failed(problem.to_owned()));
+        }
+        if shared.parts.needs_key && is_plaintext(self.task.cipher()) {
+            return Ok(Activity::Failed(BACKUP_NEEDS_KEY.to_owned()));
         }
 
         let pd = &shared.parts.pd;

@@ -31,6 +31,7 @@ pub(super) fn start(
         temp: staged_ssts.clone(),
         api_version: config.storage.format(),
         policy: context.storage_policy(),
+        needs_key: config.security.encryption.backups_need_key(),
         threads: config.backup.num_threads,
         part_bytes: config.backup.sst_max_size.0,
         gate: Gate::of(&store.node.security),

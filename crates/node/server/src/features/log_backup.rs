@@ -27,6 +27,7 @@ pub(super) fn start(
         hub: changes,
         pd: store.pd.clone(),
         policy: context.storage_policy(),
+        needs_key: store.config.security.encryption.backups_need_key(),
         shutdown: node.tasks_stop(),
         gate: Gate::of(&node.security),
     };

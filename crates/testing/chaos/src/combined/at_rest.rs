@@ -79,10 +79,12 @@ impl AtRest {
         self.home.join(format!("master-{digit}.key"))
     }
 
-    /// Returns the configuration file of an encrypted server after `turn` rotations.
+    /// Returns the configuration file of an encrypted server after `turn` rotations. Backups and
+    /// logs stay plain, because the operations read their files.
     pub(super) fn config(&self, turn: usize) -> String {
         format!(
             "{}security.encryption.data-encryption-method = 'aes256-ctr'\n\
+             security.encryption.allow-plaintext-backups = true\n\
              security.encryption.data-key-rotation-period = '2s'\n\
              security.encryption.master-key = {{ type = 'file', path = '{}' }}\n\
              security.encryption.previous-master-key = {{ type = 'file', path = '{}' }}\n",

@@ -370,6 +370,7 @@ fn config_text(secrets: &Path, settings: &OwnServers) -> String {
         format!("security.cert-path = {}", quoted("node.pem")),
         format!("security.key-path = {}", quoted("node-key.pem")),
         "security.encryption.data-encryption-method = 'aes256-ctr'".to_owned(),
+        "security.encryption.allow-plaintext-backups = true".to_owned(),
         "security.encryption.master-key.type = 'file'".to_owned(),
         format!(
             "security.encryption.master-key.path = {}",
