@@ -58,9 +58,10 @@ pub(crate) fn of_end(region_id: u64, end: End) -> cdcpb::Error {
         }
         End::Region(_) => return region_not_found(region_id),
         End::Unreadable(reason) => {
+            // The error of an MVCC reader quotes the key.
             tracing::warn!(
                 region_id,
-                reason,
+                reason = %logger::Redacted(reason),
                 "failed to read a region for a change feed"
             );
             return region_not_found(region_id);

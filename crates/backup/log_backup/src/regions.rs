@@ -374,9 +374,10 @@ fn check_end(followed: &Followed, end: End) -> Result<(), Compacted> {
             });
         }
         End::Unreadable(reason) => {
+            // The error of an MVCC reader quotes the key.
             tracing::warn!(
                 region_id,
-                reason,
+                reason = %logger::Redacted(reason),
                 "failed to read a region for the log backup"
             );
         }

@@ -15,7 +15,7 @@ use tracing_subscriber::{Registry, layer::SubscriberExt as _, reload};
 use crate::{
     config::{Config, Level},
     layer::{Gate, LineLayer},
-    redact::set_redact_mode,
+    redact::{Redacted, set_redact_mode},
     rotate::{RotatingFile, Rotation, backups},
     sink::Sink,
 };
@@ -180,7 +180,17 @@ pub fn log_panics() {
         }
         let thread = std::thread::current();
         let location = info.location().map(ToString::to_string).unwrap_or_default();
-        let message = info.payload_as_str().unwrap_or("(panic without a message)");
+
+        // A literal is part of the program. A formatted message may quote keys and values, as that
+        // of `assert_eq!` does.
+        let message = match info.payload().downcast_ref::<String>() {
+            Some(formatted) => Redacted(formatted).to_string(),
+            None => {
+                let literal = info.payload_as_str();
+                literal.unwrap_or("(panic without a message)").to_owned()
+            }
+        };
+
         // Captured only when RUST_BACKTRACE asks for it.
         let backtrace = std::backtrace::Backtrace::capture();
         tracing::error!(

@@ -2,7 +2,11 @@
 
 use std::fmt::{Arguments, Write};
 
+use logger::Redacted;
 use slog::{Drain, KV, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
+
+/// The fields in which raft-rs prints a whole message or entries, with their keys and values.
+const FIELDS_WITH_USER_DATA: [&str; 2] = ["msg", "ents"];
 
 /// Returns the raft-rs logger for a region. Its output matters only for debugging replication.
 pub(crate) fn logger(region_id: u64) -> Logger {
@@ -37,6 +41,12 @@ struct Line(String);
 
 impl Serializer for Line {
     fn emit_arguments(&mut self, key: Key, value: &Arguments<'_>) -> slog::Result {
-        write!(self.0, ", {key}: {value}").map_err(slog::Error::from)
+        let written = if FIELDS_WITH_USER_DATA.contains(&key) {
+            write!(self.0, ", {key}: {}", Redacted(value))
+        } else {
+            write!(self.0, ", {key}: {value}")
+        };
+
+        written.map_err(slog::Error::from)
     }
 }

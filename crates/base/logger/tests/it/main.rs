@@ -237,12 +237,21 @@ fn a_file_is_private_and_set_up_once() {
     tracing::info!(target: logger::SLOW_LOG, "slow request");
     let panicked = std::panic::catch_unwind(|| panic!("on purpose"));
     assert!(panicked.is_err());
+
+    logger::set_redact_mode(logger::RedactMode::On);
+    let key = String::from("key of a user");
+    let panicked = std::panic::catch_unwind(|| panic!("lost the lock on {key}"));
+    logger::set_redact_mode(logger::RedactMode::Off);
+    assert!(panicked.is_err());
+
     drop(guard);
     let text = fs::read_to_string(&path).unwrap();
     assert!(text.starts_with("before\n[20"), "{text}");
     assert!(text.contains("[after]"), "{text}");
     assert!(text.contains("[\"thread panicked\"]"), "{text}");
     assert!(text.contains("[error=\"on purpose\"]"), "{text}");
+    assert!(text.contains("[error=?]"), "{text}");
+    assert!(!text.contains("key of a user"), "{text}");
     assert!(!text.contains("slow request"), "{text}");
     let slow = fs::read_to_string(&slow_path).unwrap();
     assert_eq!(tail(&slow), "[\"slow request\"]\n");
