@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cluster_control::store_warnings::EncryptionStatus;
 use data_files::DataFiles;
-use encryption::{Encryption, Layout, MasterKeyChange};
+use encryption::{Encryption, Fingerprint, Layout, MasterKeyChange};
 use node_config::{Config, ConfigController, Problem, encryption_problems};
 use parking_lot::Mutex;
 use runtime::{Clock, Elapsed, Shutdown, Timer};
@@ -29,6 +29,16 @@ const SUBDIRECTORIES: [&str; 7] = ["db", "import", "moving", "pd", "pd-member", 
 
 /// A measurement opens every file.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The outcome of [`DataEncryption::rotate`].
+pub struct Rotation {
+    /// Whether this rotation has replaced the master key.
+    pub change: MasterKeyChange,
+    /// The master key that wraps the data keys now.
+    pub master_key: Fingerprint,
+    /// The master key that an earlier or this rotation has replaced, if it is known.
+    pub retired_master_key: Option<Fingerprint>,
+}
 
 /// The keys of a directory that is or was encrypted.
 pub struct DataEncryption {
@@ -80,12 +90,6 @@ impl DataEncryption {
         let method = settings.data_encryption_method.name();
         tracing::info!(method, "opened the data keys");
 
-        if settings.is_enabled() && config.security.redact_mode() == logger::RedactMode::Off {
-            tracing::warn!(
-                "the log is not encrypted, and may have keys: set security.redact-info-log"
-            );
-        }
-
         let status = EncryptionStatus {
             is_enabled: keys.is_enabled(),
             ..EncryptionStatus::default()
@@ -113,6 +117,11 @@ impl DataEncryption {
 
         tracing::info!(rewritten_files, "checked the data key of each file");
         Ok(())
+    }
+
+    /// Returns the master key that wraps the data keys.
+    pub fn master_key(&self) -> Fingerprint {
+        self.keys.master_key().expect("the directory has keys")
     }
 
     /// Returns the last measurement.
@@ -148,13 +157,13 @@ impl DataEncryption {
 
     /// Gives new files a new data key, and wraps all data keys with the master key that the
     /// configuration file names now. It blocks for as long as a key program runs.
-    pub fn rotate(&self, controller: &ConfigController) -> Result<MasterKeyChange> {
+    pub fn rotate(&self, controller: &ConfigController) -> Result<Rotation> {
         let _rotation = self.rotation.lock();
 
         let config = controller
             .read_file()?
             .unwrap_or_else(|| controller.config());
-        let settings = config.security.encryption;
+        let mut settings = config.security.encryption;
         let mut problems = encryption_problems(&settings);
 
         // The WAL and the Raft log would go on appending to their files as they are.
@@ -171,6 +180,12 @@ impl DataEncryption {
 
         let failed = |error: encryption::Error| Error::KeyRotation(error.to_string());
         let change = self.keys.reconfigure(&settings).map_err(failed)?;
+        let retired_master_key = self.keys.retired_master_key(&settings);
+
+        // Only a restart applies the choices of plain text.
+        let running = controller.config().security.encryption;
+        settings.allow_plaintext_data = running.allow_plaintext_data;
+        settings.allow_plaintext_backups = running.allow_plaintext_backups;
         controller.record_encryption(settings);
 
         // A new master key has come with a new data key.
@@ -178,6 +193,11 @@ impl DataEncryption {
             self.keys.rotate_data_key().map_err(failed)?;
         }
         tracing::info!(master_key = ?change, "rotated the encryption keys");
-        Ok(change)
+
+        Ok(Rotation {
+            change,
+            master_key: self.master_key(),
+            retired_master_key,
+        })
     }
 }

@@ -14,7 +14,7 @@ mod stored_timestamps;
 
 pub use bootstrap::{Identity, bootstrap, check_format, highest_id, read_ident};
 pub use cluster_file::ClusterFile;
-pub use data_encryption::DataEncryption;
+pub use data_encryption::{DataEncryption, Rotation};
 pub use directory::{DataDir, check_nothing_is_missing};
 pub use error::{Error, Result};
 pub use generation::{Generations, PdLocation};

@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::header::{self, FileKind};
 use crate::key_ring::KeyRing;
+use crate::master_key::Fingerprint;
 use crate::startup::{self, Layout};
 use crate::{directory, master_key};
 
@@ -54,8 +55,8 @@ impl Encryption {
     ///
     /// # Errors
     ///
-    /// After `NoMasterKey`, `MasterKeyUnavailable`, `WrongMasterKey`, `LostDataKey`, `Corrupt` and
-    /// `LaterFormat`, no file has changed.
+    /// After `NoMasterKey`, `MasterKeyUnavailable`, `WrongMasterKey`, `LostDataKey`, `NoCipher`,
+    /// `Corrupt` and `LaterFormat`, no file has changed.
     pub fn open(layout: Layout, config: &Config, clock: Clock) -> Result<Encryption> {
         let ring = startup::open_keys(&layout, config, clock)?;
 
@@ -88,6 +89,24 @@ impl Encryption {
             None if config.is_enabled() => Err(Error::NeedsRestart),
             None => Ok(MasterKeyChange::Kept),
         }
+    }
+
+    /// Returns the master key that wraps the data keys, or `None` if there are none.
+    pub fn master_key(&self) -> Option<Fingerprint> {
+        Some(self.keys.as_ref()?.lock().master_key())
+    }
+
+    /// Returns the master key that the one in use has replaced, as far as this process has seen it
+    /// or `config` names it. It blocks for as long as a key program runs.
+    pub fn retired_master_key(&self, config: &Config) -> Option<Fingerprint> {
+        let replaced = self.keys.as_ref()?.lock().replaced_master_key();
+
+        let retired = replaced.or_else(|| {
+            // An operator may have destroyed the previous key, which no server needs any more.
+            let previous = master_key::load(&config.previous_master_key).ok()??;
+            Some(previous.fingerprint())
+        });
+        retired.filter(|retired| Some(*retired) != self.master_key())
     }
 
     /// Gives new files a new data key, before the rotation period has ended.

@@ -13,12 +13,14 @@ use crate::error::{Error, Result};
 use crate::header::Header;
 use crate::key_file::{self, DataKey, WrappedKeys};
 use crate::keystream::{Keystream, cipher_of};
-use crate::master_key::{self, MasterKey};
+use crate::master_key::{self, Fingerprint, MasterKey};
 
 pub(crate) struct KeyRing {
     key_file: PathBuf,
     clock: Clock,
     master_key: MasterKey,
+    /// The last master key that this process has replaced.
+    replaced_master_key: Option<Fingerprint>,
     /// Oldest first. Unless `method` is plaintext, the last one has it and encrypts new files.
     keys: Vec<DataKey>,
     method: Method,
@@ -71,6 +73,7 @@ impl KeyRing {
             key_file: key_file.to_owned(),
             clock,
             master_key,
+            replaced_master_key: None,
             keys,
             method: Method::Plaintext,
             rotation_period: Duration::MAX,
@@ -109,6 +112,14 @@ impl KeyRing {
         self.master_key == *master_key
     }
 
+    pub(crate) fn master_key(&self) -> Fingerprint {
+        self.master_key.fingerprint()
+    }
+
+    pub(crate) fn replaced_master_key(&self) -> Option<Fingerprint> {
+        self.replaced_master_key
+    }
+
     /// Gives new files a new key.
     pub(crate) fn rotate(&mut self) -> Result<()> {
         self.add_key(self.method, self.master_key.clone())
@@ -131,6 +142,9 @@ impl KeyRing {
         self.has_last_write_failed = written.is_err();
         written?;
 
+        if master_key != self.master_key {
+            self.replaced_master_key = Some(self.master_key.fingerprint());
+        }
         self.keys = keys;
         self.master_key = master_key;
         Ok(())

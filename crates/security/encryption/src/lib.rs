@@ -15,4 +15,5 @@ mod startup;
 pub use config::{Config, MasterKeyConfig, Method};
 pub use error::{Error, Result};
 pub use handle::{Encryption, MasterKeyChange, Usage};
+pub use master_key::Fingerprint;
 pub use startup::Layout;

@@ -1,9 +1,12 @@
 //! Gets a master key from its file or its program.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
+
+use openssl::sha::Sha256;
 
 use crate::config::MasterKeyConfig;
 use crate::error::{Error, Result};
@@ -16,9 +19,35 @@ const LINE_BYTES_MAX: u64 = 1024;
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+const FINGERPRINT_BYTES: usize = 8;
+/// Keeps a fingerprint apart from any other hash of the key, which may serve as a secret elsewhere.
+const FINGERPRINT_CONTEXT: &[u8] = b"tikv master key fingerprint\n";
+
 /// A key of AES-256-GCM. It must not implement `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct MasterKey(pub(crate) [u8; KEY_BYTES]);
+
+impl MasterKey {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        let mut hash = Sha256::new();
+        hash.update(FINGERPRINT_CONTEXT);
+        hash.update(&self.0);
+
+        let digest = hash.finish();
+        Fingerprint(*digest.first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+/// Identifies a master key without revealing it: the first bytes of a SHA-256 hash. It is displayed
+/// in hexadecimal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint([u8; FINGERPRINT_BYTES]);
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&hex::encode(self.0))
+    }
+}
 
 /// Returns the key that `config` names, or `None` if it names none.
 pub(crate) fn load(config: &MasterKeyConfig) -> Result<Option<MasterKey>> {

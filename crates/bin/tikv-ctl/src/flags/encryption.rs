@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 pub(super) const ENCRYPTION_EXAMPLES: &str = "Examples:
   tikv-ctl encryption create-key master.key   a new master key for [security.encryption]
-  tikv-ctl encryption status                  the plain and encrypted bytes of each store
+  tikv-ctl encryption status                  the encrypted bytes and master key of each store
   tikv-ctl encryption rewrite                 after encryption was turned on or off
   tikv-ctl encryption rotate                  new data keys, and the configured master key";
 
@@ -20,11 +20,12 @@ pub(crate) enum EncryptionOp {
         /// The file, which belongs on another disk than the data
         file: PathBuf,
     },
-    /// Show the plain and the encrypted bytes of each store
+    /// Show the plain and the encrypted bytes of each store, and its master key's fingerprint
     Status,
     /// Give each store a new data key, and the master key that its configuration file names now
     ///
-    /// Existing files keep their data keys.
+    /// Existing files keep their data keys. The command fails if a store keeps a master key that
+    /// the others replace or have replaced.
     Rotate,
     /// Rewrite the data of each store under its current data key, or decrypt it
     ///

@@ -15,6 +15,7 @@ pub(super) async fn status(State(shared): Node) -> Response {
         return json_response(StatusCode::OK, &Value::Null);
     };
 
+    let master_key = encryption.master_key().to_string();
     let measure = async move { encryption.measure() };
     match shared
         .runtime
@@ -22,7 +23,11 @@ pub(super) async fn status(State(shared): Node) -> Response {
         .spawn_dedicated("encryption", measure)
         .await
     {
-        Ok(Ok(status)) => json_response(StatusCode::OK, &json!(status)),
+        Ok(Ok(status)) => {
+            let mut body = json!(status);
+            body["master-key"] = master_key.into();
+            json_response(StatusCode::OK, &body)
+        }
         Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         Err(error) => error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
@@ -44,12 +49,14 @@ pub(super) async fn rotate(State(shared): Node) -> Response {
         .spawn_dedicated("encryption", rotate)
         .await
     {
-        Ok(Ok(change)) => {
-            let is_replaced = change == MasterKeyChange::Replaced;
-            json_response(
-                StatusCode::OK,
-                &json!({ "is-master-key-replaced": is_replaced }),
-            )
+        Ok(Ok(rotation)) => {
+            let retired = rotation.retired_master_key.map(|key| key.to_string());
+            let body = json!({
+                "is-master-key-replaced": rotation.change == MasterKeyChange::Replaced,
+                "master-key": rotation.master_key.to_string(),
+                "retired-master-key": retired,
+            });
+            json_response(StatusCode::OK, &body)
         }
         Ok(Err(error @ data_dir::Error::Config(node_config::Error::Invalid(_)))) => {
             error_response(StatusCode::BAD_REQUEST, error.to_string())

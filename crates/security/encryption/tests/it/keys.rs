@@ -188,11 +188,43 @@ fn key_of_an_old_master_key_is_not_used_again_after_a_plain_period() {
     let home = encrypted_home();
     let mut plain = home.config("b");
     plain.data_encryption_method = Method::Plaintext;
+    plain.allow_plaintext_data = true;
     plain.previous_master_key = home.master_key("a");
 
     home.open(&plain);
 
     assert!(has_rotated(&home.open(&home.config("b"))));
+}
+
+#[test]
+fn configuration_that_has_lost_its_cipher_decrypts_nothing() {
+    let home = encrypted_home();
+    let mut config = home.config("a");
+    config.data_encryption_method = Method::Plaintext;
+
+    let error = failure_of_start(&home, &config);
+    assert!(matches!(error, Error::NoCipher { .. }), "{error}");
+}
+
+#[test]
+fn fingerprints_name_the_master_key_and_the_one_that_it_has_replaced() {
+    let home = encrypted_home();
+    let encryption = home.open(&home.config("a"));
+    let old = encryption.master_key();
+    assert_eq!(encryption.retired_master_key(&home.config("a")), None);
+
+    // The fingerprint depends only on the key, so that stores can be compared.
+    let other_home = Home::new();
+    assert_eq!(other_home.open(&other_home.config("a")).master_key(), old);
+
+    let mut config = home.config("b");
+    encryption.reconfigure(&config).unwrap();
+    assert_ne!(encryption.master_key(), old);
+    assert_eq!(encryption.retired_master_key(&config), old);
+
+    // After a restart only the configuration knows the old key.
+    config.previous_master_key = home.master_key("a");
+    assert_eq!(home.open(&config).retired_master_key(&config), old);
 }
 
 #[test]
@@ -232,6 +264,7 @@ fn directory_needs_no_master_key_once_it_is_rewritten_in_plaintext() {
     let home = encrypted_home();
     let mut turned_off = Config::default();
     turned_off.previous_master_key = home.master_key("a");
+    turned_off.allow_plaintext_data = true;
 
     let encryption = home.open(&turned_off);
     assert_eq!(home.read(&encryption, "file"), SECRET);

@@ -3,6 +3,7 @@
 //! Each store has its own keys, so each gets its own requests. A failure on one does not stop the
 //! others, and fails the command.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use cluster_control::store_warnings::EncryptionStatus;
 use kvproto::metapb::Store;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::commands::data::operations;
@@ -47,10 +48,25 @@ struct Line {
     json: Value,
 }
 
-#[derive(Deserialize)]
+/// The response to `GET /encryption`. Stores of earlier releases report no fingerprints.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Measurement {
+    #[serde(flatten)]
+    status: EncryptionStatus,
+    /// The fingerprint of the store's master key.
+    master_key: Option<String>,
+}
+
+/// The response to `POST /encryption/rotate`.
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Rotation {
     is_master_key_replaced: bool,
+    /// The fingerprint of the master key that the store has now.
+    master_key: Option<String>,
+    /// The fingerprint of the key that this rotation or an earlier one has replaced.
+    retired_master_key: Option<String>,
 }
 
 pub(crate) async fn run(op: EncryptionOp, target: &Target) -> anyhow::Result<Output> {
@@ -60,10 +76,12 @@ pub(crate) async fn run(op: EncryptionOp, target: &Target) -> anyhow::Result<Out
             Ok(Output::done(&format!("created {}", file.display())))
         }
         EncryptionOp::Status => {
-            on_each_store(target, async |_, _, server| Ok(describe(measure(server)?))).await
+            let status =
+                async |_: &Cluster, _: &Store, server: &Status| Ok(describe(measure(server)?));
+            summarize(on_each_store(target, status).await?)
         }
-        EncryptionOp::Rotate => on_each_store(target, async |_, _, server| rotate(server)).await,
-        EncryptionOp::Rewrite => on_each_store(target, rewrite).await,
+        EncryptionOp::Rotate => rotate(target).await,
+        EncryptionOp::Rewrite => summarize(on_each_store(target, rewrite).await?),
     }
 }
 
@@ -86,25 +104,36 @@ pub(crate) fn create_key(path: &Path) -> anyhow::Result<()> {
     Ok(File::open(directory)?.sync_all()?)
 }
 
-async fn on_each_store(
+/// The outcome of a step on each store, by its id.
+type Outcomes<T> = BTreeMap<u64, anyhow::Result<T>>;
+
+async fn on_each_store<T>(
     target: &Target,
-    step: impl AsyncFn(&Cluster, &Store, &Status) -> anyhow::Result<Line>,
-) -> anyhow::Result<Output> {
+    step: impl AsyncFn(&Cluster, &Store, &Status) -> anyhow::Result<T>,
+) -> anyhow::Result<Outcomes<T>> {
     let cluster = Cluster::connect(target).await?;
 
-    let mut lines = Vec::new();
-    let mut documents = Vec::new();
-    let mut has_failed = false;
-
+    let mut outcomes = Outcomes::new();
     for store in cluster.stores().await? {
-        let store_id = store.get_id();
         let outcome = async {
             let server = cluster.status_server(target, &store)?;
 
             step(&cluster, &store, &server).await
         };
 
-        match outcome.await {
+        outcomes.insert(store.get_id(), outcome.await);
+    }
+    Ok(outcomes)
+}
+
+/// Returns a line for each store, or fails with all lines if one store has failed.
+fn summarize(outcomes: Outcomes<Line>) -> anyhow::Result<Output> {
+    let mut lines = Vec::new();
+    let mut documents = Vec::new();
+    let mut has_failed = false;
+
+    for (store_id, outcome) in outcomes {
+        match outcome {
             Ok(Line { text, mut json }) => {
                 json["store"] = store_id.into();
                 documents.push(json);
@@ -125,7 +154,7 @@ async fn on_each_store(
         "not every store has succeeded\n{}",
         lines.join("\n")
     );
-    Ok(Output::both(lines.join("\n"), documents.into()))
+    Ok(Output::lines(lines, documents.into()))
 }
 
 fn call<T: for<'de> Deserialize<'de>>(
@@ -141,31 +170,36 @@ fn call<T: for<'de> Deserialize<'de>>(
 }
 
 /// Returns `None` if the store has no data keys.
-fn measure(server: &Status) -> anyhow::Result<Option<EncryptionStatus>> {
+fn measure(server: &Status) -> anyhow::Result<Option<Measurement>> {
     call(server, &Request::Get, "/encryption")
 }
 
-fn describe(status: Option<EncryptionStatus>) -> Line {
-    let Some(status) = status else {
+fn describe(measurement: Option<Measurement>) -> Line {
+    let Some(measurement) = measurement else {
         return Line {
             text: "encryption is off, and no file is encrypted".to_owned(),
             json: json!({ "is-enabled": false }),
         };
     };
 
+    let status = measurement.status;
     let plain = size(status.plain_bytes);
     let current = size(status.current_key_bytes);
     let old = size(status.old_key_bytes);
-    let text = match status.is_enabled {
+    let mut text = match status.is_enabled {
         true => format!(
             "encryption is on: {plain} plain, {current} under the current key, {old} under old keys"
         ),
         false => format!("encryption is off: {plain} plain, {old} encrypted"),
     };
 
+    if let Some(fingerprint) = &measurement.master_key {
+        text += &format!("; master key {fingerprint}");
+    }
+
     Line {
         text,
-        json: json!(status),
+        json: json!(measurement),
     }
 }
 
@@ -177,21 +211,66 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn rotate(server: &Status) -> anyhow::Result<Line> {
-    let rotation: Rotation = call(server, &Request::Post(None), "/encryption/rotate")?;
+async fn rotate(target: &Target) -> anyhow::Result<Output> {
+    let request = async |_: &Cluster, _: &Store, server: &Status| {
+        call::<Rotation>(server, &Request::Post(None), "/encryption/rotate")
+    };
+    let outcomes = on_each_store(target, request).await?;
 
-    let text = match rotation.is_master_key_replaced {
-        true => "new data key, new master key",
-        false => "new data key, same master key",
+    let rotations = Vec::from_iter(outcomes.values().flatten().cloned());
+    let lines = outcomes.into_iter().map(|(store_id, outcome)| {
+        let line = outcome.and_then(|rotation| describe_rotation(&rotation, &rotations));
+        (store_id, line)
+    });
+    summarize(lines.collect())
+}
+
+fn describe_rotation(rotation: &Rotation, all: &[Rotation]) -> anyhow::Result<Line> {
+    let master_key = match &rotation.master_key {
+        Some(fingerprint) => format!("master key {fingerprint}"),
+        None => "master key".to_owned(),
+    };
+    ensure!(
+        !keeps_old_master_key(rotation, all),
+        "it keeps its old {master_key}: name the new one in its configuration file, and repeat \
+         the command"
+    );
+
+    let text = if rotation.is_master_key_replaced {
+        format!("new data key, new {master_key}")
+    } else {
+        format!("new data key, same {master_key}")
     };
     Ok(Line {
-        text: text.to_owned(),
-        json: json!({ "is-master-key-replaced": rotation.is_master_key_replaced }),
+        text,
+        json: json!(rotation),
     })
 }
 
+/// Returns whether the store of `rotation` has missed the change of the master key.
+fn keeps_old_master_key(rotation: &Rotation, all: &[Rotation]) -> bool {
+    let key = &rotation.master_key;
+
+    // This also finds the store when the command is repeated, and no store changes its key.
+    let is_retired = key.is_some() && all.iter().any(|other| other.retired_master_key == *key);
+    if is_retired {
+        return true;
+    }
+    if rotation.is_master_key_replaced {
+        return false;
+    }
+
+    // Stores may have keys of their own, which no other store retires. While others change theirs,
+    // a store is up to date only if it already has one of the new keys.
+    let replaced = all.iter().filter(|other| other.is_master_key_replaced);
+    let new_keys = Vec::from_iter(replaced.map(|other| &other.master_key));
+    let has_new_key = key.is_some() && new_keys.contains(&key);
+
+    !new_keys.is_empty() && !has_new_key
+}
+
 async fn rewrite(cluster: &Cluster, store: &Store, server: &Status) -> anyhow::Result<Line> {
-    let Some(before) = measure(server)? else {
+    let Some(Measurement { status: before, .. }) = measure(server)? else {
         bail!("encryption is off, and no file is encrypted: set [security.encryption] and restart");
     };
 
@@ -203,11 +282,13 @@ async fn rewrite(cluster: &Cluster, store: &Store, server: &Status) -> anyhow::R
         }
     }
 
-    let mut status = None;
+    let mut measurement = None;
     for _ in 0..DELETION_POLLS {
-        status = measure(server)?;
-        if status.is_some_and(|status| status.unconverted_bytes() == 0) {
-            return Ok(describe(status));
+        measurement = measure(server)?;
+
+        let is_converted = |measured: &Measurement| measured.status.unconverted_bytes() == 0;
+        if measurement.as_ref().is_some_and(is_converted) {
+            return Ok(describe(measurement));
         }
 
         #[expect(clippy::disallowed_methods, reason = "the HTTP client blocks too")]
@@ -216,6 +297,52 @@ async fn rewrite(cluster: &Cluster, store: &Store, server: &Status) -> anyhow::R
 
     bail!(
         "{}. Long scans keep old files: repeat the command, or restart the server",
-        describe(status).text
+        describe(measurement).text
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replaced(old: &str, new: &str) -> Rotation {
+        Rotation {
+            is_master_key_replaced: true,
+            ..kept(new, Some(old))
+        }
+    }
+
+    fn kept(key: &str, retired: Option<&str>) -> Rotation {
+        Rotation {
+            is_master_key_replaced: false,
+            master_key: Some(key.to_owned()),
+            retired_master_key: retired.map(str::to_owned),
+        }
+    }
+
+    /// Returns whether the first of two stores keeps an old master key.
+    fn is_first_behind(all: [Rotation; 2]) -> bool {
+        keeps_old_master_key(&all[0], &all)
+    }
+
+    #[test]
+    fn store_that_misses_a_rotation_fails_it_until_it_has_the_new_key() {
+        assert!(is_first_behind([kept("a", None), replaced("a", "b")]));
+        assert!(is_first_behind([kept("a", None), kept("b", Some("a"))]));
+
+        assert!(!is_first_behind([replaced("a", "b"), kept("b", Some("a"))]));
+        assert!(!is_first_behind([kept("b", Some("a")), replaced("a", "b")]));
+    }
+
+    #[test]
+    fn stores_with_keys_of_their_own_must_all_replace_them() {
+        assert!(is_first_behind([kept("a", None), replaced("c", "d")]));
+        assert!(!is_first_behind([replaced("a", "b"), replaced("c", "d")]));
+    }
+
+    #[test]
+    fn rotation_of_only_the_data_keys_succeeds() {
+        assert!(!is_first_behind([kept("a", None), kept("a", None)]));
+        assert!(!is_first_behind([kept("a", None), kept("c", None)]));
+    }
 }
