@@ -20,8 +20,10 @@ use crate::upgrade::Installation;
 const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
 
 /// It has no repetition, so compression leaves it as it is.
-const SECRET: &str = "Zq8-wHat/a+clIent=wr0te";
+pub(crate) const SECRET: &str = "Zq8-wHat/a+clIent=wr0te";
 const LABEL: &str = "zq8-label-of-the-store";
+
+const ALLOWS_PLAINTEXT_DATA: &str = "security.encryption.allow-plaintext-data = true\n";
 
 /// The directory in which the operator works, and keeps the master keys.
 pub(crate) struct Site(TempDir);
@@ -34,7 +36,11 @@ impl Site {
         site
     }
 
-    fn ctl(&self, pd: &str, arguments: &[&str]) -> Output {
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(crate) fn ctl(&self, pd: &str, arguments: &[&str]) -> Output {
         let mut command = Command::new(binaries::tikv_ctl().unwrap());
         if !pd.is_empty() {
             command.args(["--pd", pd]);
@@ -44,7 +50,7 @@ impl Site {
         command.output().unwrap()
     }
 
-    fn run(&self, pd: &str, arguments: &[&str]) -> String {
+    pub(crate) fn run(&self, pd: &str, arguments: &[&str]) -> String {
         let output = self.ctl(pd, arguments);
 
         assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -76,7 +82,7 @@ impl Site {
         )
     }
 
-    fn server(&self, master_key: &str) -> ServerBuilder {
+    pub(crate) fn server(&self, master_key: &str) -> ServerBuilder {
         TikvServer::builder().config(&self.config(master_key))
     }
 
@@ -194,7 +200,10 @@ async fn plain_server_is_encrypted_rotated_and_decrypted_again() {
     assert_eq!(site.status(&pd)["old-key-bytes"], 0);
     assert_eq!(files_with_secret(&data), [] as [PathBuf; 0]);
 
-    let turned_off = site.config("next.key").replace("aes256-ctr", "plaintext");
+    let turned_off = block_with(PAGE, "toml", "allow-plaintext-data = true").replace(
+        "master.key",
+        &site.path().join("next.key").display().to_string(),
+    );
     server.stop().await.unwrap();
     restart_with(&mut server, &turned_off).await.unwrap();
     site.run(&pd, &["encryption", "rewrite"]);
@@ -265,6 +274,9 @@ async fn start_without_the_right_keys_changes_no_byte() {
     assert_rejected(&other_key, "the master key does not open").await;
     assert_rejected(no_key, "is encrypted: set security.encryption.master-key").await;
 
+    let no_cipher = right_key.replace("data-encryption-method", "# data-encryption-method");
+    assert_rejected(&no_cipher, "the server would now write plain text").await;
+
     let elsewhere = site.0.path().join("DATA-KEYS");
     fs::rename(data.join("DATA-KEYS"), &elsewhere).unwrap();
     assert_rejected(&right_key, "its data key is not in").await;
@@ -288,13 +300,16 @@ async fn backup_of_an_encrypted_server_is_restored_without_its_keys() {
     let site = Site::with_master_key();
     let mut source = site.server("master.key").start().await.unwrap();
     write(&source, "saved").await;
-    site.run(&source.pd_endpoints()[0], &["backup", "saved"]);
+    site.run_block("backup monday", &source.pd_endpoints()[0]);
     source.stop().await.unwrap();
 
     let other_site = Site::with_master_key();
     for builder in [TikvServer::builder(), other_site.server("master.key")] {
         let mut target = builder.start().await.unwrap();
-        site.run(&target.pd_endpoints()[0], &["restore", "saved"]);
+        site.run(
+            &target.pd_endpoints()[0],
+            &["restore", "monday", "--key-file", "backup.key"],
+        );
         assert_has(&target, &["saved"]).await;
 
         let is_encrypted = target.data_dir().join("DATA-KEYS").exists();
@@ -318,7 +333,7 @@ enum Files {
 async fn snapshot_moves_between_plain_and_encrypted_stores(of_sender: Files, of_receivers: Files) {
     let site = Site::with_master_key();
     let builder = |files| match files {
-        Files::Plain => TikvServer::builder(),
+        Files::Plain => TikvServer::builder().config(ALLOWS_PLAINTEXT_DATA),
         Files::Encrypted => site.server("master.key"),
     };
 

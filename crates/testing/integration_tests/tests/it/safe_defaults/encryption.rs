@@ -1,0 +1,142 @@
+//! An encrypted cluster writes no user data in plain text: not on a new server, in a backup or in
+//! its logs. A rotation of its master key leaves no store behind.
+
+use std::fs;
+use std::process::Output;
+
+use futures::TryStreamExt as _;
+use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse};
+use serde_json::Value;
+use test_cluster::{PdServer, TikvServer};
+
+use crate::clients;
+use crate::encryption::{SECRET, Site, image};
+use crate::wire::channel;
+
+const NEEDS_KEY: &str = "a backup or a log without a key";
+
+#[track_caller]
+fn assert_failed_with(output: &Output, words: &str) {
+    let printed = String::from_utf8_lossy(&output.stderr);
+
+    assert!(!output.status.success(), "{output:?}");
+    assert!(printed.contains(words), "{printed}");
+}
+
+/// Returns the status of each store's encryption.
+fn stores(site: &Site, pd: &str) -> Vec<Value> {
+    let printed = site.run(pd, &["--json", "encryption", "status"]);
+
+    serde_json::from_str(&printed).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_store_cannot_join() {
+    let site = Site::with_master_key();
+    let first = site.server("master.key").start().await.unwrap();
+
+    let plain = TikvServer::builder().join(&first).start().await;
+    let error = format!("{:#}", plain.map(drop).unwrap_err());
+
+    assert!(error.contains("the cluster is encrypted"), "{error}");
+    assert_eq!(stores(&site, &first.pd_endpoints()[0]).len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_pd_server_cannot_join() {
+    let site = Site::with_master_key();
+    let first = site.server("master.key").start().await.unwrap();
+
+    let arguments = vec![
+        "--name=plain".to_owned(),
+        "--peer-urls=http://127.0.0.1:0".to_owned(),
+        format!("--join=http://{}", first.pd_address()),
+    ];
+
+    // It may listen for a moment.
+    let log = match PdServer::start_with(arguments).await {
+        Ok(mut plain) => plain.failure().await.unwrap(),
+        Err(error) => format!("{error:#}"),
+    };
+    assert!(log.contains("the cluster is encrypted"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_and_log_need_a_key() {
+    let site = Site::with_master_key();
+    let destination = site.path().join("backups");
+    let allowed = format!("[backup]\nallowed-storage = [{destination:?}]");
+
+    let builder = site.server("master.key").config(&allowed);
+    let server = builder.start().await.unwrap();
+    let pd = server.pd_endpoints().remove(0);
+    let raw = clients::raw(&server).await;
+    raw.put("key".to_owned(), SECRET).await.unwrap();
+
+    let path = destination.to_str().unwrap();
+    assert_failed_with(&site.ctl(&pd, &["backup", path]), NEEDS_KEY);
+    assert_failed_with(&site.ctl(&pd, &["log", "start", path]), NEEDS_KEY);
+    assert!(!destination.exists());
+
+    // BR sends its requests to the stores without such a check.
+    let mut request = BackupRequest::default();
+    request.set_is_raw_kv(true);
+    request.mut_storage_backend().mut_local().path = path.to_owned();
+
+    let store = BackupClient::new(channel(&server.client_address().to_string()));
+    let responses = store.backup(&request).unwrap();
+    let responses: Vec<BackupResponse> = responses.try_collect().await.unwrap();
+
+    let rejection = responses[0].get_error().get_msg();
+    assert!(rejection.contains(NEEDS_KEY), "{responses:?}");
+    assert!(image(&destination).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_show_no_key_and_no_value() {
+    let site = Site::with_master_key();
+    let builder = TikvServer::builder()
+        .config("slow-log-threshold = '0s'\nlog.level = 'debug'")
+        .config(&site.config("master.key"));
+    let mut server = builder.start().await.unwrap();
+
+    let raw = clients::raw(&server).await;
+    raw.put(SECRET.to_owned(), SECRET).await.unwrap();
+    server.stop().await.unwrap();
+
+    let log = server.log();
+    assert!(log.contains("[request=raw_put]"), "{log}");
+
+    // The slow log has only the first bytes of a key.
+    let prefix = &SECRET[..8];
+    for form in [prefix.to_owned(), hex::encode_upper(prefix)] {
+        assert_eq!(log.lines().find(|line| line.contains(&form)), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotation_fails_while_a_store_keeps_the_old_master_key() {
+    let site = Site::with_master_key();
+    let first = site.server("master.key").start().await.unwrap();
+    let second = site.server("master.key").join(&first);
+    let second = second.start().await.unwrap();
+    let pd = first.pd_endpoints().remove(0);
+
+    site.run("", &["encryption", "create-key", "next.key"]);
+    fs::write(first.config_file(), site.config("next.key")).unwrap();
+
+    // The second attempt replaces no key, and must fail as well.
+    for _ in 0..2 {
+        let output = site.ctl(&pd, &["encryption", "rotate"]);
+        assert_failed_with(&output, "keeps its old master key");
+    }
+    let before = stores(&site, &pd);
+    assert_ne!(before[0]["master-key"], before[1]["master-key"]);
+
+    fs::write(second.config_file(), site.config("next.key")).unwrap();
+    site.run(&pd, &["encryption", "rotate"]);
+
+    for store in stores(&site, &pd) {
+        assert_eq!(store["master-key"], before[0]["master-key"]);
+    }
+}
