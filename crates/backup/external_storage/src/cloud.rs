@@ -17,10 +17,13 @@ use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{MultipartId, ObjectStore, ObjectStoreExt as _, PutPayload};
+use object_store::{MultipartId, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
+use self::failure::find_cause;
+use self::transport::Rejection;
 use crate::retry::{Retry, unavailable};
 use crate::storage::check_name;
 use crate::{CHUNK_BYTES, Error, ExternalStorage, ObjectReader, ObjectWriter, Result};
@@ -53,9 +56,9 @@ where
 }
 
 /// The client of a provider.
-trait Client: ObjectStore + MultipartStore {}
+trait Client: ObjectStore + MultipartStore + PaginatedListStore {}
 
-impl<T: ObjectStore + MultipartStore> Client for T {}
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> Client for T {}
 
 /// The client for one bucket, with its connections and its cached credentials.
 pub(crate) struct Bucket {
@@ -115,6 +118,15 @@ impl ExternalStorage for Cloud {
         }))
     }
 
+    fn write_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let object = self.object(name)?;
+        let payload = PutPayload::from(bytes.to_vec());
+
+        object.call("write", |client, path| {
+            put_if_absent(client, path, payload.clone())
+        })
+    }
+
     fn open(&self, name: &str) -> Result<Box<dyn ObjectReader>> {
         let object = self.object(name)?;
         let size = object.call("read", |client, path| client.head(path))?.size;
@@ -141,15 +153,36 @@ impl ExternalStorage for Cloud {
 
     fn list(&self, directory: &str) -> Result<Vec<String>> {
         let directory = self.object(directory)?;
-        let listing = directory.call("list", |client, path| {
-            client.list_with_delimiter(Some(path))
-        })?;
+        let prefix = format!("{}/", directory.path);
 
-        let names = listing
-            .objects
-            .iter()
-            .filter_map(|object| object.location.filename());
-        Ok(names.map(str::to_owned).collect())
+        let mut names = Vec::new();
+        let mut page_token: Option<String> = None;
+        loop {
+            let options = PaginatedListOptions {
+                delimiter: Some("/".into()),
+                page_token: page_token.clone(),
+                ..PaginatedListOptions::default()
+            };
+            let page = directory.call("list", |client, _| {
+                client.list_paginated(Some(&prefix), options.clone())
+            })?;
+
+            for object in &page.result.objects {
+                names.extend(object.location.filename().map(str::to_owned));
+            }
+
+            let next_token = page.page_token.filter(|token| !token.is_empty());
+            if next_token.is_none() {
+                return Ok(names);
+            }
+            if next_token == page_token {
+                let url = &directory.url;
+                let text =
+                    format!("failed to list {url}: the server repeats a page of the listing");
+                return Err(Error::Io(text));
+            }
+            page_token = next_token;
+        }
     }
 
     fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
@@ -179,6 +212,30 @@ impl ExternalStorage for Cloud {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Sends a conditional put, and a plain one if the server does not know the condition.
+async fn put_if_absent(
+    client: &dyn Client,
+    path: &Path,
+    payload: PutPayload,
+) -> object_store::Result<()> {
+    let conditional = client.put_opts(path, payload.clone(), PutMode::Create.into());
+    let Err(error) = conditional.await else {
+        return Ok(());
+    };
+
+    let rejection = find_cause::<Rejection>(&error);
+    if rejection.is_some_and(Rejection::says_object_exists) {
+        return Ok(());
+    }
+
+    // `AWS_CONDITIONAL_PUT=disabled` makes the client itself reject the condition.
+    let is_disabled = matches!(error, object_store::Error::NotImplemented { .. });
+    if is_disabled || rejection.is_some_and(Rejection::says_not_implemented) {
+        return client.put(path, payload).await.map(drop);
+    }
+    Err(error)
 }
 
 /// Returns `None` if the object is too large for the time limit of one request.

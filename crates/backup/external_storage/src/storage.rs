@@ -16,14 +16,39 @@ pub trait ExternalStorage: Send + Sync {
     /// Opens an object. Fails with [`Error::NotFound`] if it does not exist.
     fn open(&self, name: &str) -> Result<Box<dyn ObjectReader>>;
 
-    /// Deletes an object if it exists.
+    /// Deletes an object if it exists. A directory disappears with its last object.
     fn delete(&self, name: &str) -> Result<()>;
 
     /// Returns the names of the objects directly in a directory, without its path and in any order.
+    /// Fails if it cannot get all of them.
     fn list(&self, directory: &str) -> Result<Vec<String>>;
 
     /// Reads a part of an object. The result is shorter if the object ends earlier.
     fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>>;
+
+    /// Writes a small object unless its name is taken, which is no error. Some servers and file
+    /// systems replace the object nevertheless, so use [`write_once`](Self::write_once).
+    fn write_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()>;
+
+    /// Writes a small object unless its name is taken. Returns what the object holds afterwards,
+    /// which is `bytes` if this writer has come first.
+    ///
+    /// Of several concurrent writers, exactly one comes first. But if the storage has no atomic
+    /// creation, a writer may replace the object after another one has read its own bytes back. A
+    /// caller that relies on the object reads it again before it reports success.
+    fn write_once(&self, name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
+        // This read protects an existing object on a server that ignores the condition.
+        if let Some(existing) = self.read_all(name)? {
+            return Ok(existing);
+        }
+
+        // The response does not tell who has come first: if it is lost, the retry finds the name
+        // taken by the first attempt.
+        self.write_if_absent(name, bytes)?;
+
+        let stored = self.read_all(name)?;
+        stored.ok_or_else(|| Error::Io(format!("{name} was deleted right after its creation")))
+    }
 
     /// Writes a small object.
     fn write_all(&self, name: &str, bytes: &[u8]) -> Result<()> {

@@ -1,8 +1,8 @@
 //! An object store in memory, on a loopback port, for tests that need faults.
 //!
 //! It serves the requests that S3, Google Cloud Storage and Azure Blob Storage have for one object:
-//! whole and multipart uploads, ranged reads, deletion, and the listing of S3. It checks no
-//! signature, and closes the connection after each response.
+//! whole, conditional and multipart uploads, ranged reads, deletion, and the listing of S3. It
+//! checks no signature, and closes the connection after each response.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -264,6 +264,8 @@ impl State {
         let path = request.path.clone();
         let has = |name: &str| request.query.contains_key(name);
         let azure_operation = request.query.get("comp").map_or("", String::as_str);
+        let needs_free_name = request.header("if-none-match") == "*"
+            || request.header("x-goog-if-generation-match") == "0";
 
         match request.method.as_str() {
             "POST" if has("uploads") => {
@@ -276,6 +278,13 @@ impl State {
             }
             "POST" if has("uploadId") => self.complete_upload(path),
             "PUT" if azure_operation == "blocklist" => self.complete_upload(path),
+            "PUT" if needs_free_name && self.objects.contains_key(&path) => {
+                if request.headers.contains_key("x-ms-blob-type") {
+                    Response::error(409, "BlobAlreadyExists")
+                } else {
+                    Response::error(412, "PreconditionFailed")
+                }
+            }
             "PUT" => {
                 self.objects.insert(path, request.body.clone());
                 Response::new(200, "")

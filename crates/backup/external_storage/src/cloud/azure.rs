@@ -96,6 +96,17 @@ pub(crate) fn complete(config: &mut AzureBlobStorage, environment: &Environment)
     check_endpoint(&endpoint_of(config))
 }
 
+/// Fails if the client would use the managed identity in place of the one that the variables name.
+fn check_identity(environment: &Environment) -> Result<()> {
+    for selector in ["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET"] {
+        if environment.get(selector).is_some() {
+            let needed = ["AZURE_CLIENT_ID", "AZURE_TENANT_ID"];
+            credentials::require_variables(environment, selector, &needed)?;
+        }
+    }
+    Ok(())
+}
+
 /// Builds the client for options that [`complete`] has accepted.
 pub(crate) fn connect(config: &AzureBlobStorage, environment: &Environment) -> Result<Bucket> {
     let endpoint = endpoint_of(config);
@@ -110,6 +121,8 @@ pub(crate) fn connect(config: &AzureBlobStorage, environment: &Environment) -> R
     } else if !config.shared_key.is_empty() {
         builder = builder.with_access_key(&config.shared_key);
     } else {
+        check_identity(environment)?;
+
         for (variable, key) in IDENTITY_VARIABLES {
             if let Some(value) = environment.get(variable) {
                 builder = builder.with_config(key, value);
@@ -131,6 +144,7 @@ pub(crate) fn connect(config: &AzureBlobStorage, environment: &Environment) -> R
     let tier = ACCESS_TIERS.into_iter().find(is_tier);
     let headers = BlobHeaders {
         of_blob: headers_of(&[("x-ms-access-tier", tier.unwrap_or(&config.storage_class))])?,
+        has_archive_tier: tier == Some("Archive"),
         of_write: headers_of(&[("x-ms-encryption-scope", &config.encryption_scope)])?,
         credentials: credentials.clone(),
         account: config.account_name.clone(),
@@ -184,6 +198,8 @@ impl Deleter {
 struct BlobHeaders {
     /// The headers of the request that makes a blob visible.
     of_blob: HeaderMap,
+    /// Whether those put the blob into the tier that cannot be read.
+    has_archive_tier: bool,
     /// The headers of that request and of each block.
     of_write: HeaderMap,
     credentials: AzureCredentialProvider,
@@ -197,8 +213,11 @@ impl ExtraHeaders for BlobHeaders {
             return Ok(());
         }
 
+        let is_block = transport::parameter(request, "comp") == Some("block");
+        let keeps_default_tier = self.has_archive_tier && transport::is_conditional_put(request);
+
         let mut headers = self.of_write.clone();
-        if transport::parameter(request, "comp") != Some("block") {
+        if !is_block && !keeps_default_tier {
             headers.extend(self.of_blob.clone());
         }
         if headers.is_empty() {
@@ -213,5 +232,23 @@ impl ExtraHeaders for BlobHeaders {
             AzureAuthorizer::new(&credential, &self.account).try_authorize(request)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The decision builds no client, so nothing is asked for credentials.
+    #[test]
+    fn incomplete_identity_does_not_fall_back_to_the_managed_one() {
+        let check = |variables: &[&str]| {
+            let environment: Environment = variables.iter().map(|name| (*name, "set")).collect();
+            check_identity(&environment)
+        };
+
+        assert!(check(&["AZURE_CLIENT_ID"]).is_ok());
+        assert!(check(&["AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"]).is_err());
+        assert!(check(&["AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET", "AZURE_TENANT_ID"]).is_ok());
     }
 }

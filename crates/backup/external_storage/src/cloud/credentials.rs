@@ -12,6 +12,8 @@ use async_trait::async_trait;
 use object_store::{CredentialProvider, RetryConfig};
 
 use super::failure::describe_chain;
+use crate::environment::Environment;
+use crate::{Error, Result};
 
 pub(super) type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
@@ -22,6 +24,22 @@ pub(super) enum CredentialsError {
     Missing(String),
     #[error("failed to renew the credentials: {0}")]
     NotRenewed(String),
+}
+
+/// Fails unless the source of credentials that the variable `selector` names has all that it needs.
+/// `object_store` would skip it, and the job would run under the identity of the machine.
+pub(super) fn require_variables(
+    environment: &Environment,
+    selector: &str,
+    needed: &[&str],
+) -> Result<()> {
+    match needed.iter().find(|name| environment.get(name).is_none()) {
+        Some(missing) => Err(Error::PermissionDenied(format!(
+            "{selector} is set without {missing}, so the job could get another identity than \
+             intended; set {missing}, or unset {selector}"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the retries for one request to a credential service.

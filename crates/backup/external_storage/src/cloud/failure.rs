@@ -6,19 +6,29 @@ use http::StatusCode;
 use object_store::client::HttpError;
 
 use super::credentials::CredentialsError;
-use super::transport::Rejection;
+use super::transport::{CutListing, Rejection};
 use crate::Error;
 use crate::retry::Failure;
 
 /// The error codes of S3 and STS that are transient although their status is 200, 400 or 409.
-const TRANSIENT_CODES: [&str; 7] = [
+const TRANSIENT_CODES: [&str; 17] = [
     "BadDigest",
+    "BandwidthLimitExceeded",
+    "ConditionalRequestConflict",
     "IncompleteBody",
     "InternalError",
     "OperationAborted",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
     "RequestTimeout",
+    "RequestTimeoutException",
     "SlowDown",
+    "ThrottledException",
     "Throttling",
+    "ThrottlingException",
+    "TooManyRequestsException",
 ];
 
 type Cause = dyn StdError + 'static;
@@ -89,6 +99,10 @@ pub(super) fn classify(error: &object_store::Error, action: &str, secrets: &[Str
             _ if is_transient(rejection) => Failure::Transient(message),
             _ => Failure::Permanent(Error::Io(message)),
         };
+    }
+
+    if let Some(cut) = find_cause::<CutListing>(error) {
+        return Failure::Permanent(Error::Io(message(&cut.to_string())));
     }
 
     if let Some(network_error) = find_cause::<HttpError>(error) {

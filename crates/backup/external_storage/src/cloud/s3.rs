@@ -31,6 +31,21 @@ use crate::{Error, Result};
 
 const DEFAULT_REGION: &str = "us-east-1";
 
+const STORAGE_CLASS_HEADER: &str = "x-amz-storage-class";
+/// The objects of these classes must be restored before they can be read.
+const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+
+/// The sources of credentials that come before the instance, in their order: the variable that
+/// selects each, and those that it needs besides.
+const MACHINE_SOURCES: [(&str, &[&str]); 3] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", &["AWS_ROLE_ARN"]),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", &[]),
+    (
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+    ),
+];
+
 /// Fills in the options that `config` leaves empty, and checks the result.
 pub(crate) fn complete(config: &mut S3, environment: &Environment) -> Result<()> {
     let profile = Profile::select(config, environment);
@@ -165,21 +180,27 @@ fn credentials_of(config: &S3, environment: &Environment) -> Result<AwsCredentia
     }
 }
 
-/// Returns the credentials of the web identity, the container or the instance.
-fn machine_credentials(config: &S3, environment: &Environment) -> Result<AwsCredentialProvider> {
-    let other_sources = [
-        "AWS_WEB_IDENTITY_TOKEN_FILE",
-        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-    ];
+/// Fails if the client would ask the instance metadata address against the user's wish.
+fn check_machine_source(environment: &Environment) -> Result<()> {
+    for (selector, needed) in MACHINE_SOURCES {
+        if environment.get(selector).is_some() {
+            return credentials::require_variables(environment, selector, needed);
+        }
+    }
+
     let is_metadata_disabled = environment
         .get("AWS_EC2_METADATA_DISABLED")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-
-    if is_metadata_disabled && environment.first_of(&other_sources).is_none() {
+    if is_metadata_disabled {
         let text = "no S3 credentials were given, and AWS_EC2_METADATA_DISABLED is set";
         return Err(Error::PermissionDenied(text.to_owned()));
     }
+    Ok(())
+}
+
+/// Returns the credentials of the web identity, the container or the instance.
+fn machine_credentials(config: &S3, environment: &Environment) -> Result<AwsCredentialProvider> {
+    check_machine_source(environment)?;
 
     let builder = builder(config, environment)?.with_retry(credentials::few_retries());
     let client = builder.build().map_err(invalid_options)?;
@@ -193,8 +214,9 @@ pub(crate) fn connect(config: &S3, environment: &Environment) -> Result<Bucket> 
     let headers = ObjectHeaders {
         headers: headers_of(&[
             ("x-amz-acl", &config.acl),
-            ("x-amz-storage-class", &config.storage_class),
+            (STORAGE_CLASS_HEADER, &config.storage_class),
         ])?,
+        has_archive_class: ARCHIVE_CLASSES.contains(&config.get_storage_class()),
         credentials: credentials.clone(),
         region: region_of(config).to_owned(),
     };
@@ -232,6 +254,7 @@ pub(crate) fn connect(config: &S3, environment: &Environment) -> Result<Bucket> 
 /// The headers of a new object.
 struct ObjectHeaders {
     headers: HeaderMap,
+    has_archive_class: bool,
     credentials: AwsCredentialProvider,
     region: String,
 }
@@ -242,7 +265,11 @@ impl ExtraHeaders for ObjectHeaders {
         if self.headers.is_empty() || !transport::creates_object(request) {
             return Ok(());
         }
+
         request.headers_mut().extend(self.headers.clone());
+        if self.has_archive_class && transport::is_conditional_put(request) {
+            request.headers_mut().remove(STORAGE_CLASS_HEADER);
+        }
 
         // The request is unsigned if the environment has turned signatures off.
         let Some(body_hash) = request.headers().get("x-amz-content-sha256") else {
@@ -255,5 +282,31 @@ impl ExtraHeaders for ObjectHeaders {
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .with_sign_payload(body_hash.is_some())
             .try_authorize(request, body_hash.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+    const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+    const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+    const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
+
+    /// The decision builds no client, so nothing is asked for credentials.
+    #[test_case(&[], true; "instance")]
+    #[test_case(&[NO_METADATA], false; "no source")]
+    #[test_case(&[FULL_URI], false; "container without a token")]
+    #[test_case(&[FULL_URI, NO_METADATA], false; "container without a token or an instance")]
+    #[test_case(&[FULL_URI, TOKEN_FILE, NO_METADATA], true; "container")]
+    #[test_case(&[WEB_IDENTITY], false; "web identity without a role")]
+    #[test_case(&[WEB_IDENTITY, "AWS_ROLE_ARN", NO_METADATA], true; "web identity")]
+    fn incomplete_source_does_not_fall_back_to_the_instance(variables: &[&str], is_usable: bool) {
+        let environment: Environment = variables.iter().map(|name| (*name, "true")).collect();
+
+        assert_eq!(check_machine_source(&environment).is_ok(), is_usable);
     }
 }

@@ -1,12 +1,13 @@
 //! The HTTP layer below `object_store`. It adds the headers for which that crate has no setting,
 //! and turns each unsuccessful response into a [`Rejection`], because the errors of that crate hide
-//! the status.
+//! the status. It also detects a listing that the server has cut short.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::header::IF_NONE_MATCH;
 use http::{HeaderMap, Method, StatusCode};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -66,6 +67,12 @@ pub(super) fn creates_object(request: &HttpRequest) -> bool {
     }
 }
 
+/// Returns whether a request to S3 or Azure creates an object only if its name is free. The writer
+/// reads such an object back, so it must not go to an archive class, which cannot be read.
+pub(super) fn is_conditional_put(request: &HttpRequest) -> bool {
+    request.headers().contains_key(IF_NONE_MATCH)
+}
+
 /// Returns the text of the first element `name` in an XML document.
 pub(super) fn xml_text<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
@@ -120,6 +127,21 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Rejection {
+    /// Returns whether a conditional put has found its name taken.
+    pub(super) fn says_object_exists(&self) -> bool {
+        let is_condition_false = matches!(
+            self.status,
+            StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED
+        );
+
+        is_condition_false || self.code == "BlobAlreadyExists"
+    }
+
+    /// Returns whether the server lacks a feature of the request.
+    pub(super) fn says_not_implemented(&self) -> bool {
+        self.status == StatusCode::NOT_IMPLEMENTED || self.code == "NotImplemented"
+    }
+
     async fn of(response: HttpResponse, secrets: &[String]) -> Rejection {
         let (head, body) = response.into_parts();
 
@@ -166,6 +188,29 @@ fn secrets_of(request: &HttpRequest) -> Vec<String> {
     secrets
 }
 
+/// A page of a listing that is not the last, and does not say how to get the next.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the server has cut the listing short without a continuation token; it must support ListObjectsV2"
+)]
+pub(super) struct CutListing;
+
+/// Fails for a page of S3 or GCS that `object_store` would wrongly take for the last one. That
+/// crate ignores `IsTruncated`, and a server that pages only with markers sends no token.
+async fn reject_cut_listing(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, body) = response.into_parts();
+    let body = body.bytes().await?;
+
+    let document = String::from_utf8_lossy(&body);
+    let is_truncated = xml_text(&document, "IsTruncated") == Some("true");
+    let token = xml_text(&document, "NextContinuationToken").unwrap_or_default();
+    if is_truncated && token.is_empty() {
+        return Err(HttpError::new(HttpErrorKind::Unknown, CutListing));
+    }
+
+    Ok(HttpResponse::from_parts(head, body.into()))
+}
+
 /// Creates the HTTP clients of one bucket.
 #[derive(Clone, Default)]
 pub(super) struct Connector {
@@ -210,12 +255,17 @@ impl HttpService for Transport {
         }
 
         let secrets = secrets_of(&request);
+        let is_listing = parameter(&request, "list-type").is_some();
+
         let response = self.client.execute(request).await?;
-        if response.status().is_success() {
-            return Ok(response);
+        if !response.status().is_success() {
+            let rejection = Rejection::of(response, &secrets).await;
+            return Err(HttpError::new(HttpErrorKind::Unknown, rejection));
         }
 
-        let rejection = Rejection::of(response, &secrets).await;
-        Err(HttpError::new(HttpErrorKind::Unknown, rejection))
+        if is_listing {
+            return reject_cut_listing(response).await;
+        }
+        Ok(response)
     }
 }

@@ -3,7 +3,7 @@
 use external_storage::Error;
 use test_tools::object_server::{ObjectServer, Response};
 
-use crate::{assert_round_trips, storage};
+use crate::{assert_first_writer_wins, assert_round_trips, storage};
 
 fn url(server: &ObjectServer, options: &str) -> String {
     let endpoint = server.endpoint();
@@ -63,4 +63,11 @@ fn shared_access_signature_is_sent_and_is_in_no_error() {
 
     assert!(matches!(written, Err(Error::PermissionDenied(text)) if !text.contains("secret")));
     assert_eq!(server.take_requests()[0].query["sig"], "secret+1");
+}
+
+#[test]
+fn second_writer_does_not_replace_the_object() {
+    let server = ObjectServer::start();
+
+    assert_first_writer_wins(&*storage(&url(&server, "&account-key=a2V5")));
 }

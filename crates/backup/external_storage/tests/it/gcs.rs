@@ -8,7 +8,7 @@ use openssl::rsa::Rsa;
 use serde_json::{Value, json};
 use test_tools::object_server::{ObjectServer, Response};
 
-use crate::{assert_round_trips, open, storage};
+use crate::{assert_first_writer_wins, assert_round_trips, open, storage};
 
 /// Returns the key file of a service account, which signs its own tokens.
 fn service_account() -> Value {
@@ -83,4 +83,13 @@ fn credentials_other_than_a_service_account_key_are_invalid() {
     assert!(
         matches!(open(&backend), Err(Error::Invalid(text)) if text.contains("service account"))
     );
+}
+
+#[test]
+fn second_writer_does_not_replace_the_object() {
+    let server = ObjectServer::start();
+    let directory = tempfile::tempdir().unwrap();
+    let url = url(&server, directory.path(), &service_account());
+
+    assert_first_writer_wins(&*storage(&url));
 }

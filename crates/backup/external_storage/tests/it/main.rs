@@ -47,3 +47,12 @@ fn assert_round_trips(storage: &dyn ExternalStorage) {
         assert!(storage.read_all("1/a.sst").unwrap() == Some(bytes));
     }
 }
+
+fn assert_first_writer_wins(storage: &dyn ExternalStorage) {
+    assert_eq!(storage.write_once("lock", b"first"), Ok(b"first".to_vec()));
+
+    // This writer has looked for the object before the first one has created it.
+    storage.write_if_absent("lock", b"second").unwrap();
+
+    assert_eq!(storage.write_once("lock", b"third"), Ok(b"first".to_vec()));
+}

@@ -4,7 +4,7 @@ use external_storage::{Error, parse_url};
 use test_case::test_case;
 use test_tools::object_server::{ObjectServer, Response};
 
-use crate::{assert_round_trips, large_object, open, storage};
+use crate::{assert_first_writer_wins, assert_round_trips, large_object, open, storage};
 
 const SECRET: &str = "secret-of-this-test";
 
@@ -18,6 +18,8 @@ fn url(server: &ObjectServer, options: &str) -> String {
 #[test_case(Response::error(429, "TooManyRequests"); "too many requests")]
 #[test_case(Response::error(500, "InternalError"); "internal error")]
 #[test_case(Response::error(400, "RequestTimeout"); "request timeout")]
+#[test_case(Response::error(400, "RequestTimeoutException"); "request timeout exception")]
+#[test_case(Response::error(400, "ThrottlingException"); "throttling exception")]
 #[test_case(Response::error(409, "OperationAborted"); "conflict")]
 #[test_case(Response::disconnect(); "closed connection")]
 fn every_kind_of_request_is_retried(failure: Response) {
@@ -34,6 +36,85 @@ fn every_kind_of_request_is_retried(failure: Response) {
     storage.delete("1/a.sst").unwrap();
 
     assert!(server.objects().is_empty());
+}
+
+#[test]
+fn second_writer_does_not_replace_the_object() {
+    let server = ObjectServer::start();
+
+    assert_first_writer_wins(&*storage(&url(&server, "")));
+}
+
+#[test]
+fn object_is_written_once_although_the_server_rejects_the_condition() {
+    let server = ObjectServer::start();
+    server.set_fault(|request| {
+        let is_conditional = request.header("if-none-match") == "*";
+        is_conditional.then(|| Response::error(501, "NotImplemented"))
+    });
+    let storage = storage(&url(&server, ""));
+
+    assert_eq!(storage.write_once("lock", b"first"), Ok(b"first".to_vec()));
+    assert_eq!(storage.write_once("lock", b"other"), Ok(b"first".to_vec()));
+}
+
+#[test]
+fn object_that_its_writer_reads_back_is_not_archived() {
+    let server = ObjectServer::start();
+    let storage = storage(&url(&server, "&storage-class=DEEP_ARCHIVE"));
+
+    storage.write_once("lock", b"first").unwrap();
+
+    for request in server.take_requests() {
+        assert_eq!(request.header("x-amz-storage-class"), "");
+    }
+}
+
+/// Returns a page of a listing with one object. `paging` says how the listing goes on.
+fn page(name: &str, paging: &str) -> Response {
+    let document = format!(
+        "<ListBucketResult>{paging}<Contents><Key>p/v1/{name}</Key><Size>0</Size>\
+         <LastModified>2026-01-01T00:00:00Z</LastModified></Contents></ListBucketResult>"
+    );
+
+    Response::new(200, document)
+}
+
+fn continued_at(token: &str) -> String {
+    format!("<IsTruncated>true</IsTruncated><NextContinuationToken>{token}</NextContinuationToken>")
+}
+
+#[test]
+fn throttled_page_is_the_only_one_that_is_requested_again() {
+    let server = ObjectServer::start();
+    let mut throttled = Some(Response::error(503, "SlowDown"));
+    server.set_fault(move |request| {
+        if !request.query.contains_key("continuation-token") {
+            return Some(page("a", &continued_at("second")));
+        }
+        let last_page = page("b", "<IsTruncated>false</IsTruncated>");
+        Some(throttled.take().unwrap_or(last_page))
+    });
+
+    let names = storage(&url(&server, "")).list("v1").unwrap();
+
+    assert_eq!(names, ["a", "b"]);
+    let requests = server.take_requests();
+    assert_eq!(requests.len(), 3);
+    assert_eq!(requests[0].query["prefix"], "p/v1/");
+}
+
+#[test_case("<IsTruncated>true</IsTruncated><NextMarker>a</NextMarker>"; "marker")]
+#[test_case(&continued_at(""); "empty token")]
+#[test_case(&continued_at("same"); "token that the server ignores")]
+fn listing_that_cannot_be_continued_is_an_error(paging: &str) {
+    let server = ObjectServer::start();
+    let only_page = page("a", paging);
+    server.set_fault(move |_| Some(only_page.clone()));
+
+    let names = storage(&url(&server, "")).list("v1");
+
+    std::assert_matches!(names, Err(Error::Io(text)) if text.contains("the listing"));
 }
 
 #[test]
