@@ -1,14 +1,21 @@
 //! A storage in a directory of this machine.
 
+mod access;
+
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+use self::access::follow_directory;
 use crate::storage::check_name;
 use crate::{Error, ExternalStorage, ObjectReader, ObjectWriter, Result, read_chunk};
+
+/// A deletion may remove an empty directory just before a writer creates its file there.
+const CREATE_ATTEMPTS_MAX: usize = 3;
 
 pub(crate) struct Local {
     root: PathBuf,
@@ -44,6 +51,76 @@ impl Local {
         self.check_allowed(&path)?;
         Ok(path)
     }
+
+    /// Returns the directories between an object and the root, the innermost first.
+    fn directories_of<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Path> {
+        let directories = path.ancestors().skip(1);
+
+        directories.take_while(|directory| *directory != self.root)
+    }
+
+    /// Creates the file that becomes the object at `path`. It never creates the root, whose absence
+    /// means a missing mount.
+    fn create_temporary(&self, path: &Path) -> io::Result<NamedTempFile> {
+        let directories = Vec::from_iter(self.directories_of(path));
+        for directory in directories.into_iter().rev() {
+            create_if_missing(directory)?;
+        }
+
+        let file = NamedTempFile::new_in(path.parent().unwrap_or(&self.root))?;
+        follow_directory(file.path(), path);
+        Ok(file)
+    }
+
+    fn writer(&self, name: &str) -> Result<Writer> {
+        let path = self.path(name)?;
+
+        let mut attempts = 1;
+        let file = loop {
+            match self.create_temporary(&path) {
+                Ok(file) => break file,
+                Err(error) if is_missing(&error) && attempts < CREATE_ATTEMPTS_MAX => attempts += 1,
+                Err(error) => return Err(failed(path.parent().unwrap_or(&self.root), &error)),
+            }
+        };
+
+        Ok(Writer {
+            file,
+            root: self.root.clone(),
+            path,
+        })
+    }
+}
+
+/// Creates the directory of a storage, and its parents. Each new one gets the owner, the group and
+/// the access of the directory above it, but is private unless that one is shared on purpose.
+pub fn create_directory(path: &Path) -> Result<()> {
+    let absolute = std::path::absolute(path).map_err(|error| failed(path, &error))?;
+
+    let directories = Vec::from_iter(absolute.ancestors());
+    for directory in directories.into_iter().rev() {
+        create_if_missing(directory).map_err(|error| failed(directory, &error))?;
+    }
+    Ok(())
+}
+
+fn create_if_missing(directory: &Path) -> io::Result<()> {
+    if directory.is_dir() {
+        return Ok(());
+    }
+
+    let mut builder = fs::DirBuilder::new();
+    match builder.mode(access::PRIVATE).create(directory) {
+        Ok(()) => follow_directory(directory, directory),
+        // Another writer has just created it.
+        Err(_) if directory.is_dir() => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
 }
 
 fn failed(path: &Path, error: &io::Error) -> Error {
@@ -52,14 +129,14 @@ fn failed(path: &Path, error: &io::Error) -> Error {
 
 impl ExternalStorage for Local {
     fn create(&self, name: &str) -> Result<Box<dyn ObjectWriter>> {
-        let path = self.path(name)?;
-        let directory = path.parent().unwrap_or(&self.root);
-        let file = fs::create_dir_all(directory).and_then(|()| NamedTempFile::new_in(directory));
-        Ok(Box::new(Writer {
-            file: file.map_err(|error| failed(directory, &error))?,
-            root: self.root.clone(),
-            path,
-        }))
+        Ok(Box::new(self.writer(name)?))
+    }
+
+    fn write_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let mut writer = self.writer(name)?;
+        writer.write(bytes)?;
+
+        writer.publish(rename_if_absent)
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn ObjectReader>> {
@@ -70,23 +147,41 @@ impl ExternalStorage for Local {
 
     fn delete(&self, name: &str) -> Result<()> {
         let path = self.path(name)?;
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&path, &error)),
-            _ => Ok(()),
+
+        if let Err(error) = fs::remove_file(&path)
+            && !is_missing(&error)
+        {
+            return Err(failed(&path, &error));
         }
+
+        // The kernel removes only an empty directory.
+        for directory in self.directories_of(&path) {
+            if fs::remove_dir(directory).is_err() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>> {
         let path = self.path(directory)?;
         let entries = match fs::read_dir(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if is_missing(&error) => return Ok(Vec::new()),
             entries => entries.map_err(|error| failed(&path, &error))?,
         };
 
         let mut names = Vec::new();
         for entry in entries {
             let entry = entry.map_err(|error| failed(&path, &error))?;
-            if entry.path().is_file() {
+
+            let is_file = match fs::metadata(entry.path()) {
+                Ok(metadata) => metadata.is_file(),
+                // Another process has just renamed or deleted it.
+                Err(error) if is_missing(&error) => false,
+                // An object that is left out would seem to be lost.
+                Err(error) => return Err(failed(&entry.path(), &error)),
+            };
+            if is_file {
                 names.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
@@ -115,6 +210,42 @@ struct Writer {
     path: PathBuf,
 }
 
+impl Writer {
+    /// Makes the file durable, and has `rename` give it the name of the object.
+    fn publish(self, rename: fn(NamedTempFile, &Path) -> io::Result<()>) -> Result<()> {
+        let Writer { file, root, path } = self;
+
+        let persist = || {
+            file.as_file().sync_all()?;
+            rename(file, &path)?;
+
+            // The directories below the root may be new too.
+            let ancestors = path.ancestors().skip(1);
+            let mut directories = ancestors.filter(|directory| directory.starts_with(&root));
+            directories.try_for_each(|directory| File::open(directory)?.sync_all())
+        };
+        persist().map_err(|error| failed(&path, &error))
+    }
+}
+
+fn rename(file: NamedTempFile, path: &Path) -> io::Result<()> {
+    file.persist(path)?;
+    Ok(())
+}
+
+fn rename_if_absent(file: NamedTempFile, path: &Path) -> io::Result<()> {
+    let Err(rejected) = file.persist_noclobber(path) else {
+        return Ok(());
+    };
+
+    match rejected.error.kind() {
+        io::ErrorKind::AlreadyExists => Ok(()),
+        // The file system has neither an exclusive rename nor hard links, like many FUSE mounts.
+        io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => rename(rejected.file, path),
+        _ => Err(rejected.error),
+    }
+}
+
 impl ObjectWriter for Writer {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let written = self.file.as_file().write_all(bytes);
@@ -122,15 +253,7 @@ impl ObjectWriter for Writer {
     }
 
     fn finish(self: Box<Self>) -> Result<()> {
-        let Writer { file, root, path } = *self;
-        let persist = || {
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            // The directories below the root may be new too.
-            let mut directories = path.ancestors().skip(1).filter(|it| it.starts_with(&root));
-            directories.try_for_each(|directory| File::open(directory)?.sync_all())
-        };
-        persist().map_err(|error| failed(&path, &error))
+        self.publish(rename)
     }
 }
 
@@ -146,37 +269,4 @@ impl ObjectReader for Reader {
 }
 
 #[cfg(test)]
-mod tests {
-    use test_case::test_case;
-
-    use super::*;
-
-    #[test]
-    fn object_is_visible_only_when_it_is_finished() {
-        let directory = tempfile::tempdir().unwrap();
-        let storage = Local::open(directory.path(), None).unwrap();
-        let mut writer = storage.create("1/a.sst").unwrap();
-        writer.write(b"lost").unwrap();
-        assert_eq!(storage.read_all("1/a.sst"), Ok(None));
-        drop(writer);
-        assert_eq!(fs::read_dir(directory.path().join("1")).unwrap().count(), 0);
-
-        let bytes = vec![7; crate::CHUNK_BYTES + 1];
-        storage.write_all("1/a.sst", &bytes).unwrap();
-        assert_eq!(storage.read_all("1/a.sst"), Ok(Some(bytes)));
-        (0..2).for_each(|_| storage.delete("1/a.sst").unwrap());
-        assert_eq!(storage.read_all("1/a.sst"), Ok(None));
-    }
-
-    #[test_case("../x"; "parent")]
-    #[test_case("a/../../x"; "parent further down")]
-    #[test_case("/x"; "absolute")]
-    #[test_case(""; "empty")]
-    fn name_cannot_leave_the_root(name: &str) {
-        let directory = tempfile::tempdir().unwrap();
-        let storage = Local::open(directory.path(), None).unwrap();
-        assert!(matches!(storage.create(name), Err(Error::Invalid(_))));
-        assert!(matches!(storage.open(name), Err(Error::Invalid(_))));
-        assert!(matches!(storage.delete(name), Err(Error::Invalid(_))));
-    }
-}
+mod tests;

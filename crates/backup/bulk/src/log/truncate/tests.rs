@@ -87,6 +87,7 @@ fn truncation_keeps_the_old_base_while_the_new_one_is_damaged() -> Result<()> {
         // The damage was the only obstacle: after a repair, the truncation deletes a base.
         archive.storage.write_all(&new_sst, SST_BYTES)?;
         assert_eq!(truncate_log(&location, CHECKPOINT_TS, &monitor)?.bases, 1);
+        assert!(!directory.path().join(old_base.path).exists());
         Ok(())
     })
 }
