@@ -404,7 +404,10 @@ impl<'a, E: KvEngine> Job<'a, E> {
             hex::encode(sha256(&range.start)),
             self.store.runtime.clock.unix_millis(),
         );
-        format!("{store_id}/{region_id}_{version}_{hash}_{now}")
+
+        // Two runs of one backup may ask for the same range within a millisecond.
+        let nonce = self.store.runtime.rng.u64();
+        format!("{store_id}/{region_id}_{version}_{hash}_{now}-{nonce:016x}")
     }
 
     fn describe(&self, file: &mut File, base_name: &str, range: &KeyRange) {

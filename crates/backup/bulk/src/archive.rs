@@ -55,6 +55,20 @@ impl Location {
         self
     }
 
+    /// Returns the name of an option whose value is a secret, if the URL has one. Such a URL must
+    /// not be an argument of a process, which every user of the machine can read.
+    #[must_use]
+    pub fn secret_option(&self) -> Option<&'static str> {
+        match &self.place {
+            Place::Url(url) => external_storage::secret_option_in(url),
+            Place::Resolved(_) => None,
+        }
+    }
+
+    pub(crate) fn has_key(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Returns the destination of a log's task.
     pub(crate) fn of_task(info: &StreamBackupTaskInfo) -> Location {
         let key = &info
@@ -145,9 +159,10 @@ impl Location {
             return Ok(());
         }
 
-        let path = backend.get_local().get_path();
-        let failed = |error| Error::Storage(format!("failed to create {path}: {error}"));
-        std::fs::create_dir_all(path).map_err(failed)
+        let path = std::path::Path::new(backend.get_local().get_path());
+        let failed =
+            |error| Error::Storage(format!("failed to create {}: {error}", path.display()));
+        external_storage::create_directory(path).map_err(failed)
     }
 }
 
@@ -238,13 +253,29 @@ impl Archive {
         })
     }
 
-    /// Completes the backup.
+    /// Completes the backup. Fails with [`Error::Invalid`] if another run has done so first.
     pub(crate) fn write_meta(&self, meta: &BackupMeta, rng: &Rng) -> Result<()> {
         let bytes = self.seal(meta, rng)?;
 
-        self.storage
-            .write_all(META_HASH, hash_line(&bytes).as_bytes())?;
-        Ok(self.storage.write_all(META, &bytes)?)
+        // Neither write may replace the object of a run that has already reported success.
+        let stored_hash = self
+            .storage
+            .write_once(META_HASH, hash_line(&bytes).as_bytes())?;
+        let stored_meta = self.storage.write_once(META, &bytes)?;
+
+        // The hash may be that of a run that was killed between the two writes, or that has lost.
+        let hash = hash_line(&stored_meta);
+        if stored_hash != hash.as_bytes() {
+            self.storage.write_all(META_HASH, hash.as_bytes())?;
+        }
+
+        if stored_meta != bytes {
+            return Err(Error::Invalid(format!(
+                "another run has completed a backup in {} first",
+                self.name
+            )));
+        }
+        Ok(())
     }
 
     pub(crate) fn read_meta(&self) -> Result<BackupMeta> {
@@ -331,10 +362,10 @@ impl Archive {
         Ok(())
     }
 
-    /// Deletes files that no metadata will list. One that stays only takes space.
-    pub(crate) fn delete_unlisted<'a>(&self, files: impl IntoIterator<Item = &'a File>) {
-        for file in files {
-            if self.optional_storage.delete(file.get_name()).is_err() {
+    /// Deletes files that the metadata does not list. One that stays only takes space.
+    pub(crate) fn delete_unlisted(&self, names: &[String]) {
+        for name in names {
+            if self.optional_storage.delete(name).is_err() {
                 return;
             }
         }

@@ -16,6 +16,7 @@ mod log;
 mod manifest;
 mod monitor;
 mod outage;
+mod reservation;
 mod restore;
 mod scan;
 mod session;
@@ -34,6 +35,7 @@ pub use error::{Error, Result};
 pub use export::require_no_gap;
 pub use import::{AscendingImport, Import, ImportOptions, ImportSummary, Order, ReadAgain, Visit};
 pub use keys::KeyKind;
+pub use log::retention::RetentionClock;
 pub use log::schedule::tend_log;
 pub use log::{
     LogComparison, LogGap, LogOptions, LogSummary, LogTaskStatus, Truncation, Window, describe_log,

@@ -11,12 +11,13 @@ use crate::Result;
 use crate::archive::Archive;
 use crate::barrier::RESUME_TIME;
 
-pub(super) const CHECKPOINT: &str = "backup.checkpoint";
+pub(crate) const CHECKPOINT: &str = "backup.checkpoint";
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
 struct Saved {
     unix_ms: u64,
+    dropped_files: Vec<String>,
 }
 
 impl Extension for Saved {
@@ -27,6 +28,8 @@ pub(super) struct Checkpoint {
     /// Without files and segments.
     pub(super) meta: BackupMeta,
     pub(super) parts: CopiedParts,
+    /// The names of the files of parts that were given up.
+    pub(super) dropped_files: Vec<String>,
     saved_at_ms: u64,
 }
 
@@ -40,29 +43,39 @@ impl Checkpoint {
     }
 
     fn of(mut meta: BackupMeta) -> Checkpoint {
-        let saved_at_ms = Saved::of(&meta).map_or(0, |saved| saved.unix_ms);
+        let saved = Saved::of(&meta).unwrap_or_default();
         let parts = CopiedParts::from_checkpoint(meta.take_ranges().into_vec());
         meta.unknown_fields = protobuf::UnknownFields::new();
 
         Checkpoint {
             meta,
             parts,
-            saved_at_ms,
+            dropped_files: saved.dropped_files,
+            saved_at_ms: saved.unix_ms,
         }
     }
 
     /// Returns whether the backup may go on from here. Later, its GC barrier has expired, and its
-    /// raw parts would be far older than the rest.
+    /// raw parts would be far older than the rest. A checkpoint from the future has an unknown age.
     pub(super) fn is_recent(&self, now_ms: u64) -> bool {
-        u128::from(now_ms.saturating_sub(self.saved_at_ms)) < RESUME_TIME.as_millis()
+        u128::from(now_ms.abs_diff(self.saved_at_ms)) < RESUME_TIME.as_millis()
     }
 
     /// Returns the message of a checkpoint.
-    pub(super) fn encode(meta: &BackupMeta, parts: &CopiedParts, now_ms: u64) -> BackupMeta {
+    pub(super) fn encode(
+        meta: &BackupMeta,
+        parts: &CopiedParts,
+        dropped_files: Vec<String>,
+        now_ms: u64,
+    ) -> BackupMeta {
         let mut checkpoint = meta.clone();
         checkpoint.set_ranges(parts.to_checkpoint().into());
 
-        Saved { unix_ms: now_ms }.attach(&mut checkpoint);
+        let saved = Saved {
+            unix_ms: now_ms,
+            dropped_files,
+        };
+        saved.attach(&mut checkpoint);
         checkpoint
     }
 
@@ -90,12 +103,14 @@ mod tests {
         let checkpoint = Checkpoint::of(Checkpoint::encode(
             &meta,
             &CopiedParts::default(),
+            Vec::new(),
             SAVED_AT_MS,
         ));
 
         assert_eq!(checkpoint.meta, meta);
         assert!(checkpoint.is_recent(SAVED_AT_MS + 59 * MINUTE_MS));
         assert!(!checkpoint.is_recent(SAVED_AT_MS + 61 * MINUTE_MS));
+        assert!(!checkpoint.is_recent(SAVED_AT_MS - 61 * MINUTE_MS));
         assert!(!Checkpoint::of(meta).is_recent(SAVED_AT_MS));
     }
 }

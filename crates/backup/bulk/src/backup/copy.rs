@@ -47,7 +47,7 @@ impl Backup<'_> {
                 .parts
                 .lock()
                 .drop_inapplicable_changes(kind, &earlier.segments);
-            self.archive.delete_unlisted(&dropped);
+            self.drop_files(&dropped);
         }
 
         self.copy_missing(section, CopyMode::Whole, [&section.range].into_iter())

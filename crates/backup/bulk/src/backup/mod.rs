@@ -2,8 +2,15 @@
 //!
 //! A checkpoint in the destination lists the finished parts, and a GC barrier keeps the snapshot
 //! readable, so that the same backup can resume after an interruption.
+//!
+//! The [`Reservation`] keeps other jobs out of the destination. It admits a second run of the same
+//! backup, which cannot know whether the first is dead. Two such runs do not harm each other:
+//!
+//! 1. Each file has a name of its own.
+//! 2. The metadata is written only once, so only one run succeeds.
+//! 3. Only that run deletes files, and only after it has written the metadata.
 
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod copy;
 mod parts;
 mod plan;
@@ -16,6 +23,7 @@ use api_version::ApiVersion;
 use cluster_control::{SCOPED_BACKUP_PREFIX, last_backup};
 use external_storage::{ExternalStorage, sha256};
 use kvproto::brpb::{BackupMeta, BackupRange, File, RawRange};
+use log_format::own_task::CATALOG;
 use parking_lot::Mutex;
 use pd_client::PdClient as _;
 use txn_types::{KeyRange, TimeStamp};
@@ -25,13 +33,11 @@ use self::parts::CopiedParts;
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
 use crate::manifest::{Manifest, Section};
+use crate::reservation::{Job, Reservation, in_use_by};
 use crate::session::Session;
 use crate::stored::StoredBackup;
 use crate::workers::Phase;
 use crate::{BackupSummary, Cluster, Error, KeyKind, Location, Result};
-
-/// BR writes this file into a destination that it takes.
-const BR_LOCK: &str = "backup.lock";
 
 /// The compression of backup files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +78,7 @@ pub struct Backup<'a> {
     session: Session<'a>,
     options: BackupOptions,
     archive: Archive,
+    reservation: Reservation,
     /// BR's metadata. The files are added when the backup is complete.
     meta: BackupMeta,
     /// The segments are added when the backup is complete.
@@ -80,6 +87,8 @@ pub struct Backup<'a> {
     earlier: Option<Manifest>,
     keyspace_id: Option<u32>,
     parts: Mutex<CopiedParts>,
+    /// The names of the files to delete when the backup is complete.
+    dropped_files: Mutex<Vec<String>>,
 }
 
 impl<'a> Backup<'a> {
@@ -87,13 +96,15 @@ impl<'a> Backup<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the destination has another backup, and [`Error::VersionsGone`] if GC
-    /// has passed the backup that an incremental one is to follow.
+    /// [`Error::Invalid`] if the destination belongs to another job, and [`Error::VersionsGone`] if
+    /// GC has passed the backup that an incremental one is to follow.
     pub fn prepare(
         cluster: &'a Cluster,
         to: &Location,
         options: &BackupOptions,
     ) -> Result<Backup<'a>> {
+        cluster.check_has_key(to)?;
+
         let session = Session::new(cluster);
         let keyspace = session.keyspace()?;
         let manifest = plan::manifest_for(&session, options, keyspace.as_ref())?;
@@ -113,8 +124,16 @@ impl<'a> Backup<'a> {
         }
 
         to.create_directory()?;
+        let archive = Archive::open(&session.storages, to)?;
+        let checkpoint = inspect_destination(&archive, &meta, &manifest)?;
+
+        let since_ts = meta.get_start_version();
+        let job = Job::backup(&archive, meta.get_cluster_id(), since_ts, &manifest);
+        let reservation = Reservation::take(&archive, job, &session.runtime().rng)?;
+
         let mut backup = Backup {
-            archive: Archive::open(&session.storages, to)?,
+            archive,
+            reservation,
             session,
             options: options.clone(),
             meta,
@@ -122,41 +141,37 @@ impl<'a> Backup<'a> {
             earlier,
             keyspace_id: keyspace.map(|keyspace| keyspace.id),
             parts: Mutex::default(),
+            dropped_files: Mutex::default(),
         };
-        backup.begin()?;
-        Ok(backup)
+
+        let begun = backup.begin(checkpoint);
+        if begun.is_err() && backup.reservation.is_new {
+            backup.reservation.release(&backup.archive);
+        }
+        begun.map(|()| backup)
     }
 
-    fn begin(&mut self) -> Result<()> {
-        let name = &self.archive.name;
-        for file in [META, BR_LOCK] {
-            if self.archive.storage.read_all(file)?.is_some() {
-                let reason = format!("{name} holds a backup already; choose another destination");
-                return Err(Error::Invalid(reason));
-            }
-        }
+    fn begin(&mut self, checkpoint: Option<Checkpoint>) -> Result<()> {
+        if let Some(mut checkpoint) = checkpoint {
+            self.dropped_files = Mutex::new(std::mem::take(&mut checkpoint.dropped_files));
 
-        let now_ms = self.session.runtime().clock.unix_millis();
-        let mut outdated = CopiedParts::default();
-        match Checkpoint::read(&self.archive)? {
-            Some(checkpoint) if checkpoint.is_recent(now_ms) => return self.resume(checkpoint),
-            Some(checkpoint) => {
-                let notice = format!("the unfinished backup in {name} is too old; starting anew");
-                self.session.monitor().notice(&notice);
-                outdated = checkpoint.parts;
+            // A wrong clock only wastes the parts. The run that has copied them can still succeed.
+            if checkpoint.is_recent(self.session.runtime().clock.unix_millis()) {
+                return self.resume(checkpoint);
             }
-            None => {}
+
+            let name = &self.archive.name;
+            let notice = format!("the unfinished backup in {name} is too old; starting anew");
+            self.session.monitor().notice(&notice);
+            self.drop_files(checkpoint.parts.all_files());
         }
 
         self.take_snapshot()?;
         self.hold_barrier()?;
 
-        // The first checkpoint reserves the destination, and shows that it is writable.
+        // The first checkpoint shows that the destination is writable.
         let saved = self.save(&*self.archive.storage);
-        saved.inspect_err(|_| self.barrier().release(&self.session))?;
-
-        self.archive.delete_unlisted(outdated.all_files());
-        Ok(())
+        saved.inspect_err(|_| self.barrier().release(&self.session))
     }
 
     fn take_snapshot(&mut self) -> Result<()> {
@@ -190,19 +205,7 @@ impl<'a> Backup<'a> {
 
     fn resume(&mut self, checkpoint: Checkpoint) -> Result<()> {
         let name = &self.archive.name;
-        let saved = checkpoint.meta;
-
-        let manifest = Manifest::of(&saved);
-        let manifest = manifest.map_err(|problem| Error::Invalid(format!("{name} {problem}")))?;
-
-        let has_same_source = saved.get_cluster_id() == self.meta.get_cluster_id()
-            && saved.get_start_version() == self.meta.get_start_version();
-        let has_same_keys = manifest.covers(&self.manifest) && self.manifest.covers(&manifest);
-        if !has_same_source || !has_same_keys {
-            return Err(Error::Invalid(format!(
-                "{name} holds an unfinished backup of other keys or another cluster; choose another destination"
-            )));
-        }
+        let manifest = saved_manifest(&self.archive, &checkpoint)?;
 
         let notice = format!(
             "resuming the backup in {name} after {} parts",
@@ -210,7 +213,7 @@ impl<'a> Backup<'a> {
         );
         self.session.monitor().notice(&notice);
 
-        self.meta = saved;
+        self.meta = checkpoint.meta;
         self.manifest = manifest;
         self.parts = Mutex::new(checkpoint.parts);
         self.hold_barrier()
@@ -220,8 +223,8 @@ impl<'a> Backup<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::NoKeys`] unless an empty backup is allowed. After most other errors the backup can
-    /// be resumed.
+    /// [`Error::NoKeys`] unless an empty backup is allowed, and [`Error::Invalid`] if it has lost
+    /// its destination to another job or run. After most other errors the backup can be resumed.
     pub fn run(self) -> Result<BackupSummary> {
         self.drop_damaged_parts()?;
 
@@ -236,13 +239,18 @@ impl<'a> Backup<'a> {
 
         // An incremental backup may record that the last keys were deleted.
         if is_empty && !self.options.allows_empty && self.earlier.is_none() {
-            self.clean_up();
+            self.abandon();
             return Err(Error::NoKeys);
         }
 
-        self.keep_barrier()?;
-        self.archive
-            .write_meta(&meta, &self.session.runtime().rng)?;
+        let completed = self.complete(&meta);
+        if matches!(completed, Err(Error::Invalid(_))) {
+            // The checkpoint may be another job's by now, so it stays.
+            self.release_barrier();
+        }
+        completed?;
+
+        self.archive.delete_unlisted(&self.dropped_files.lock());
         self.clean_up();
 
         // Also a kind without keys is backed up, or its alert would fire once its last key is gone.
@@ -250,6 +258,23 @@ impl<'a> Backup<'a> {
             self.record_success(section);
         }
         Ok(StoredBackup::of(self.archive, meta)?.summary())
+    }
+
+    fn complete(&self, meta: &BackupMeta) -> Result<()> {
+        self.reservation.check(&self.archive)?;
+        self.keep_barrier()?;
+
+        self.archive.write_meta(meta, &self.session.runtime().rng)?;
+
+        // The write may have waited out an outage of several minutes.
+        self.reservation.check(&self.archive)
+    }
+
+    /// Marks files for deletion. Until the backup is complete, another run may need them.
+    fn drop_files<'f>(&self, files: impl IntoIterator<Item = &'f File>) {
+        let names = files.into_iter().map(|file| file.name.clone());
+
+        self.dropped_files.lock().extend(names);
     }
 
     /// Reads the files that the checkpoint lists. They may have been deleted or altered since, and
@@ -281,7 +306,7 @@ impl<'a> Backup<'a> {
         self.session.run_tasks(phase, &files, check)?;
 
         let dropped = self.parts.lock().drop_with(&damaged_names.lock());
-        self.archive.delete_unlisted(&dropped);
+        self.drop_files(&dropped);
         Ok(())
     }
 
@@ -381,7 +406,8 @@ impl<'a> Backup<'a> {
         let runtime = self.session.runtime();
         let now_ms = runtime.clock.unix_millis();
 
-        let checkpoint = Checkpoint::encode(&self.meta, &self.parts.lock(), now_ms);
+        let dropped_files = self.dropped_files.lock().clone();
+        let checkpoint = Checkpoint::encode(&self.meta, &self.parts.lock(), dropped_files, now_ms);
         Checkpoint::write(&self.archive, storage, &checkpoint, runtime)
     }
 
@@ -398,10 +424,16 @@ impl<'a> Backup<'a> {
         let has_files = self.parts.lock().all_files().next().is_some();
 
         if matches!(error, Error::PermissionDenied(_)) && !has_files {
-            self.clean_up();
+            self.abandon();
         } else {
             self.try_save();
         }
+    }
+
+    /// Ends a backup that has no files, and leaves the destination to any other job.
+    fn abandon(&self) {
+        self.clean_up();
+        self.reservation.release(&self.archive);
     }
 
     fn clean_up(&self) {
@@ -410,6 +442,10 @@ impl<'a> Backup<'a> {
             self.session.monitor().warn(&warning);
         }
 
+        self.release_barrier();
+    }
+
+    fn release_barrier(&self) {
         if self.has_txn_section() {
             self.barrier().release(&self.session);
         }
@@ -439,6 +475,43 @@ impl<'a> Backup<'a> {
             session.monitor().warn(&warning);
         }
     }
+}
+
+/// Returns the checkpoint of an earlier run of this backup. Fails if the destination has the
+/// objects of another job, which holds no [`Reservation`] if an earlier version has started it.
+fn inspect_destination(
+    archive: &Archive,
+    meta: &BackupMeta,
+    manifest: &Manifest,
+) -> Result<Option<Checkpoint>> {
+    if archive.storage.read_all(META)?.is_some() {
+        let name = &archive.name;
+        let reason = format!("{name} holds a backup already; choose another destination");
+        return Err(Error::Invalid(reason));
+    }
+    if archive.storage.read_all(CATALOG)?.is_some() {
+        return Err(in_use_by(archive, "a log"));
+    }
+
+    let Some(checkpoint) = Checkpoint::read(archive)? else {
+        return Ok(None);
+    };
+    let saved = saved_manifest(archive, &checkpoint)?;
+
+    let has_same_source = checkpoint.meta.get_cluster_id() == meta.get_cluster_id()
+        && checkpoint.meta.get_start_version() == meta.get_start_version();
+    let has_same_keys = saved.covers(manifest) && manifest.covers(&saved);
+    if !has_same_source || !has_same_keys {
+        let owner = "an unfinished backup of other keys or another cluster";
+        return Err(in_use_by(archive, owner));
+    }
+    Ok(Some(checkpoint))
+}
+
+fn saved_manifest(archive: &Archive, checkpoint: &Checkpoint) -> Result<Manifest> {
+    let manifest = Manifest::of(&checkpoint.meta);
+
+    manifest.map_err(|problem| Error::Invalid(format!("{} {problem}", archive.name)))
 }
 
 fn check_can_follow(earlier: &StoredBackup, meta: &BackupMeta, manifest: &Manifest) -> Result<()> {

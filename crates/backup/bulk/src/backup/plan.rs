@@ -62,8 +62,12 @@ fn kinds_for(
     // may not read those, and a backup of transactional keys fails anyway when it meets a raw one.
     let is_txn_range = options.kind == Some(KeyKind::Txn) && options.range != KeyRange::default();
 
-    let mut has_txn_keys = false;
-    if cluster.api_version == ApiVersion::V1 && !is_txn_range {
+    let may_have_raw_keys_there = cluster.api_version == ApiVersion::V1 && !is_txn_range;
+
+    // A raw scan passes over the entries of transactions, so it would read all that follow.
+    let mut has_txn_keys = may_have_raw_keys_there && begins_with_txn_key(session, &options.range);
+
+    if may_have_raw_keys_there && !has_txn_keys {
         for (cf, name) in [(ColumnFamily::Write, "write"), (ColumnFamily::Lock, "lock")] {
             let first_kind = match first_kind_in(session, cf, &options.range) {
                 Err(Error::PermissionDenied(_)) => None,
@@ -102,8 +106,22 @@ fn kinds_for(
     Ok(vec![only_kind])
 }
 
-/// Returns the kind of the first entry of a range in the column family `write` or `lock`. A raw key
-/// further on ends a backup of transactional keys when the store meets it.
+/// Returns whether a transactional scan of a range finds a key before it meets a raw one, which
+/// fails it. A raw key further on ends a backup of transactional keys when the store meets it.
+fn begins_with_txn_key(session: &Session<'_>, range: &KeyRange) -> bool {
+    let client = session.client().in_keyspace(None);
+
+    let first = session.wait(async {
+        let snapshot = client.snapshot().await?;
+        let mut pairs = snapshot.scan(Scan::from(span_of(range)).keys_only().limit(1));
+
+        pairs.try_next().await
+    });
+    matches!(first, Ok(Some(_)))
+}
+
+/// Returns the kind of the first entry that a raw scan of a range finds in the column family
+/// `write` or `lock`. Only TiKV and release 0.1.4 return those of transactions.
 fn first_kind_in(
     session: &Session<'_>,
     cf: ColumnFamily,

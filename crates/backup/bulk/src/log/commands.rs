@@ -14,6 +14,8 @@ use super::schedule::Schedule;
 use super::stored::{LogSummary, StoredLog, show};
 use super::task::{LogTaskStatus, Task};
 use crate::archive::{Archive, META};
+use crate::backup::checkpoint::CHECKPOINT;
+use crate::reservation::{Job, Reservation, in_use_by};
 use crate::session::Session;
 use crate::{Backup, BackupOptions, BackupSummary, Cluster, Error, KeyKind, Location, Result};
 
@@ -57,28 +59,76 @@ fn ranges_of(session: &Session<'_>, options: &LogOptions) -> Result<Vec<KeyRange
     }
 }
 
-/// Returns the cluster's task for `archive`, and whether it is new.
+/// Fails if the destination has a backup, or a log that has stored anything.
+fn require_unused(archive: &Archive) -> Result<()> {
+    let storage = &*archive.storage;
+
+    let has_backup = storage.read_all(META)?.is_some();
+    let has_log = Catalog::read(archive)?.is_some_and(|catalog| !catalog.bases.is_empty())
+        || !objects::list_metadata(storage)?.is_empty();
+    if has_backup || has_log {
+        return Err(Error::Invalid(format!(
+            "{} holds a backup or a log that was stopped: choose an empty destination",
+            archive.name
+        )));
+    }
+
+    if storage.read_all(CHECKPOINT)?.is_some() {
+        return Err(in_use_by(archive, "an unfinished backup"));
+    }
+    Ok(())
+}
+
+/// Reserves the destination, and creates the task.
+fn create<'s, 'a>(
+    session: &'s Session<'a>,
+    archive: &Archive,
+    ranges: &[KeyRange],
+) -> Result<(Task<'s, 'a>, Reservation)> {
+    require_unused(archive)?;
+
+    let cluster_id = session.pd().cluster_id();
+    let reservation = Reservation::take(archive, Job::Log { cluster_id }, &session.runtime().rng)?;
+
+    // On a server that ignores the condition, a late lock replaces that of a job which has
+    // succeeded since the first look. The new catalog would hide that job's.
+    require_unused(archive)?;
+
+    match Task::create(session, archive, ranges) {
+        Ok(task) => Ok((task, reservation)),
+        Err(error) => {
+            // After any other error the task may exist.
+            if matches!(error, Error::PermissionDenied(_)) {
+                reservation.release(archive);
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Stops a new task that cannot use its destination.
+fn abandon(task: &Task<'_, '_>, reservation: &Reservation, archive: &Archive) -> Result<()> {
+    task.change(|| {
+        task.stop()?;
+        reservation.release(archive);
+        Ok(())
+    })
+}
+
+/// Returns the cluster's task for `archive`, with its reservation if the task is new. A running
+/// task proves by its catalog that it owns the destination.
 fn find_or_create<'s, 'a>(
     session: &'s Session<'a>,
     archive: &Archive,
     ranges: &[KeyRange],
-) -> Result<(Task<'s, 'a>, bool)> {
+) -> Result<(Task<'s, 'a>, Option<Reservation>)> {
+    let Some(mut task) = Task::find(session)? else {
+        let (task, reservation) = create(session, archive, ranges)?;
+        return Ok((task, Some(reservation)));
+    };
+
     let name = &archive.name;
     let catalog = Catalog::read(archive)?;
-
-    let Some(mut task) = Task::find(session)? else {
-        let storage = &*archive.storage;
-        let has_backup = storage.read_all(META)?.is_some();
-        let has_log = catalog.is_some_and(|catalog| !catalog.bases.is_empty())
-            || !objects::list_metadata(storage)?.is_empty();
-
-        return match has_backup || has_log {
-            true => Err(Error::Invalid(format!(
-                "{name} holds a backup or a log that was stopped: choose an empty destination"
-            ))),
-            false => Ok((Task::create(session, archive, ranges)?, true)),
-        };
-    };
 
     let is_own = |catalog: Catalog| {
         catalog.cluster_id == session.pd().cluster_id() && catalog.start_ts == task.info.start_ts
@@ -106,7 +156,7 @@ fn find_or_create<'s, 'a>(
     if !archive.backend.has_local() && archive.backend != *task.info.get_storage() {
         replace_credentials(&mut task, archive)?;
     }
-    Ok((task, false))
+    Ok((task, None))
 }
 
 /// Gives the stores the credentials and options of `archive`, and resumes a task that they have
@@ -228,6 +278,8 @@ impl Cluster {
         to: &Location,
         options: &LogOptions,
     ) -> Result<(BackupSummary, LogSummary)> {
+        self.check_has_key(to)?;
+
         let session = Session::new(self);
         let ranges = ranges_of(&session, options)?;
 
@@ -239,23 +291,36 @@ impl Cluster {
         if Task::find(&session)?.is_none() {
             session.flush_logs()?;
         }
-        let (task, is_new) = session.exclusively(|| {
-            let (task, is_new) = find_or_create(&session, &archive, &ranges)?;
+        let (task, reservation) = session.exclusively(|| {
+            let (task, reservation) = find_or_create(&session, &archive, &ranges)?;
             Schedule::update(&task, options)?;
-            Ok((task, is_new))
+            Ok((task, reservation))
         })?;
 
-        let base = match NewBase::settle(&task, to) {
-            Err(error @ (Error::Storage(_) | Error::Rejected(_) | Error::PermissionDenied(_)))
-                if is_new =>
-            {
-                task.change(|| task.stop())?;
-                return Err(error);
-            }
-            settled => settled?,
-        };
+        let settled = NewBase::settle(&task, to);
+        if let Some(reservation) = &reservation
+            && let Err(
+                Error::Storage(_)
+                | Error::Rejected(_)
+                | Error::PermissionDenied(_)
+                | Error::Damaged(_),
+            ) = &settled
+        {
+            abandon(&task, reservation, &archive)?;
+        }
+        let base = settled?;
+
         task.release_barrier()?;
         let backup = base.take(self, &options.range)?;
+
+        // The stores must not go on writing to the destination of another job.
+        if let Some(reservation) = &reservation {
+            let owned = reservation.check(&archive);
+            if matches!(owned, Err(Error::Invalid(_))) {
+                abandon(&task, reservation, &archive)?;
+            }
+            owned?;
+        }
 
         let log = StoredLog::open(&session.storages, to, &self.monitor)?;
         if let Err(damage) = log.require_whole() {

@@ -226,3 +226,93 @@ fn backup_succeeds_although_it_cannot_delete_its_checkpoint() {
     drop(cluster);
     stop(node);
 }
+
+#[test]
+fn later_run_of_the_same_backup_does_not_replace_the_first() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let node = start_with_one_key(data_dir.path());
+
+    let backup_dir = tempfile::tempdir().unwrap();
+    let location = Location::new(backup_dir.path().to_str().unwrap());
+    let cluster = connect(&node, Monitor::new());
+    let prepare = || Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+
+    // The second run has its own snapshot, as if it had taken the checkpoint for too old.
+    let slow = prepare();
+    fs::remove_file(backup_dir.path().join("backup.checkpoint")).unwrap();
+    let completed = prepare().run().unwrap();
+
+    std::assert_matches!(slow.run(), Err(Error::Invalid(_)));
+    assert_eq!(bulk::verify(&location, &Monitor::new()), Ok(completed));
+
+    drop(cluster);
+    stop(node);
+}
+
+#[test]
+fn destination_of_an_unfinished_backup_admits_no_other_job() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let node = start_with_one_key(data_dir.path());
+
+    let backup_dir = tempfile::tempdir().unwrap();
+    let location = Location::new(backup_dir.path().to_str().unwrap());
+    let cluster = connect(&node, Monitor::new());
+    let owner = Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+
+    // The other jobs look at the destination before the first checkpoint is there.
+    fs::remove_file(backup_dir.path().join("backup.checkpoint")).unwrap();
+
+    let mut other_keys = BackupOptions::default();
+    other_keys.range = KeyRange::with_prefix(KEY.as_bytes());
+    let other_backup = Backup::prepare(&cluster, &location, &other_keys).err();
+    std::assert_matches!(other_backup, Some(Error::Invalid(_)));
+
+    let log = cluster.start_log(&location, &LogOptions::default());
+    std::assert_matches!(log, Err(Error::Invalid(_)));
+    assert_eq!(cluster.log_task(), Ok(None));
+
+    owner.run().unwrap();
+
+    drop(cluster);
+    stop(node);
+}
+
+#[test]
+fn backup_fails_if_another_job_has_replaced_its_lock() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let node = start_with_one_key(data_dir.path());
+
+    let backup_dir = tempfile::tempdir().unwrap();
+    let location = Location::new(backup_dir.path().to_str().unwrap());
+    let cluster = connect(&node, Monitor::new());
+    let backup = Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+
+    // BR does this, and so does any job on a server that ignores the condition of a put.
+    fs::write(backup_dir.path().join("backup.lock"), "of another job").unwrap();
+
+    std::assert_matches!(backup.run(), Err(Error::Invalid(_)));
+    assert!(!backup_dir.path().join("backupmeta").exists());
+
+    drop(cluster);
+    stop(node);
+}
+
+#[test]
+fn backup_without_keys_frees_its_destination() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let node = start_with_one_key(data_dir.path());
+
+    let backup_dir = tempfile::tempdir().unwrap();
+    let location = Location::new(backup_dir.path().to_str().unwrap());
+    let cluster = connect(&node, Monitor::new());
+
+    let mut mistyped = BackupOptions::default();
+    mistyped.range = KeyRange::with_prefix(b"typo");
+    let backup = Backup::prepare(&cluster, &location, &mistyped).unwrap();
+    assert_eq!(backup.run(), Err(Error::NoKeys));
+
+    back_up(&node, &location, Monitor::new()).unwrap();
+
+    drop(cluster);
+    stop(node);
+}

@@ -26,10 +26,8 @@ pub(super) fn run(console: &Console, args: &ExportArgs) -> anyhow::Result<Option
     }
 
     let name = path.display();
-    ensure!(
-        args.overwrite || !path.exists(),
-        "{name} exists; pass --overwrite to replace it"
-    );
+    let name_is_taken = format!("{name} exists; pass --overwrite to replace it");
+    ensure!(args.overwrite || !path.exists(), "{name_is_taken}");
 
     let parent = path.parent().filter(|parent| *parent != Path::new(""));
     let file = NamedTempFile::new_in(parent.unwrap_or(Path::new(".")));
@@ -38,7 +36,15 @@ pub(super) fn run(console: &Console, args: &ExportArgs) -> anyhow::Result<Option
     let totals =
         write(console, args, &mut file).with_context(|| format!("{name} was not written"))?;
     file.as_file().sync_all()?;
-    file.persist(path)?;
+
+    if args.overwrite {
+        file.persist(path)?;
+    } else if let Err(rejected) = file.persist_noclobber(path) {
+        // Another export may have taken the name meanwhile. If not, the file system has no
+        // exclusive rename.
+        ensure!(!path.exists(), "{name_is_taken}");
+        rejected.file.persist(path)?;
+    }
 
     let text = format!(
         "exported {} of {} keys to {name}",
