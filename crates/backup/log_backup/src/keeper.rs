@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bulk::Monitor;
+use bulk::{Monitor, RetentionClock};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use runtime::{Instant, JoinHandle};
@@ -25,6 +25,7 @@ enum Phase {
 pub(crate) struct Keeper {
     phase: Phase,
     stop: Arc<AtomicBool>,
+    retention_clock: Arc<RetentionClock>,
 }
 
 impl Drop for Keeper {
@@ -40,6 +41,7 @@ impl Keeper {
         Keeper {
             phase: Phase::Idle(shared.runtime().clock.now() + pause),
             stop: Arc::default(),
+            retention_clock: Arc::new(RetentionClock::new(shared.runtime().clock.clone())),
         }
     }
 
@@ -62,10 +64,13 @@ impl Keeper {
         let monitor = Monitor::new().stop_when(self.stop.clone());
         let pause_min = shared.settings.lock().flush_interval * FLUSHES_PER_RUN;
         let clock = shared.runtime().clock.clone();
+        let retention_clock = self.retention_clock.clone();
 
         let run = async move {
             // It reports the failures of the log to PD. The heartbeats log it if PD is unavailable.
-            let pause = bulk::tend_log(config, monitor).unwrap_or_else(|error| {
+            let tended = bulk::tend_log(config, monitor, &retention_clock);
+            let pause = tended.unwrap_or_else(|error| {
+                let error = logger::Redacted(&error);
                 tracing::debug!(%error, "failed to look after the log backup");
                 pause_min
             });

@@ -130,6 +130,12 @@ impl TaskName {
         [&self.latest_base()[..], b"/schedule"].concat()
     }
 
+    /// Returns the key with the jumps of the cluster's time, which its retention does not count.
+    #[must_use]
+    pub fn clock_jumps(&self) -> Vec<u8> {
+        [&self.latest_base()[..], b"/clock-jumps"].concat()
+    }
+
     /// Returns the key that says what is wrong with the stored log, if anything is.
     #[must_use]
     pub fn problem(&self) -> Vec<u8> {

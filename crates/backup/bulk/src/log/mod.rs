@@ -10,6 +10,7 @@ mod flushes;
 pub(crate) mod fold;
 mod gaps;
 pub(crate) mod past;
+pub(crate) mod retention;
 pub(crate) mod schedule;
 pub(crate) mod stored;
 pub(crate) mod task;

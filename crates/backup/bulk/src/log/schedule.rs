@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use txn_types::TimeStamp;
 
 use super::commands::{LogOptions, NewBase};
+use super::retention::{RetentionClock, Timeline};
 use super::stored::{StoredLog, describe_windows};
 use super::task::Task;
 use super::truncate::{first_kept_base, truncate};
@@ -29,7 +30,7 @@ pub(super) struct Schedule {
     retention_ms: u64,
 }
 
-fn millis_of(time: Duration) -> u64 {
+pub(super) fn millis_of(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -112,7 +113,12 @@ fn audit(task: &Task<'_, '_>) -> Result<Audit> {
 }
 
 /// Truncates the log and takes a base, as far as these are due.
-fn follow_schedule(task: &Task<'_, '_>, audit: &Audit, config: client::Config) -> Result<()> {
+fn follow_schedule(
+    task: &Task<'_, '_>,
+    audit: &Audit,
+    timeline: &Timeline,
+    config: client::Config,
+) -> Result<()> {
     let session = task.session;
     let status = task.status()?;
     let log = &audit.log;
@@ -120,7 +126,7 @@ fn follow_schedule(task: &Task<'_, '_>, audit: &Audit, config: client::Config) -
 
     // A damaged base fails the truncation, and must not keep the next base from being taken.
     let mut truncated = Ok(());
-    if let Some(until) = status.retention.map(ago)
+    if let Some(until) = status.retention.map(|age| timeline.ago(age))
         && first_kept_base(log, until) > Some(0)
     {
         truncated = truncate(&session.storages, log, until, session.monitor()).map(drop);
@@ -161,13 +167,19 @@ fn report(task: &Task<'_, '_>, problem: Option<String>) -> Result<()> {
 }
 
 /// Looks after the cluster's log once, and tells PD what is wrong with it. Returns the pause until
-/// the next call.
-pub fn tend_log(config: client::Config, monitor: Monitor) -> Result<Duration> {
+/// the next call, which must get the same `clock`.
+pub fn tend_log(
+    config: client::Config,
+    monitor: Monitor,
+    clock: &RetentionClock,
+) -> Result<Duration> {
     let cluster = Cluster::connect(config.clone(), monitor)?;
     let session = Session::new(&cluster);
     let Some(task) = Task::find(&session)?.filter(Task::is_own) else {
         return Ok(Duration::ZERO);
     };
+
+    let timeline = clock.read(&task)?;
 
     let began_at = session.now();
     let pause = || PAUSE_MAX.min((session.now() - began_at) * PAUSE_PER_WORK);
@@ -185,7 +197,7 @@ pub fn tend_log(config: client::Config, monitor: Monitor) -> Result<Duration> {
         report(&task, problem.clone())?;
     }
 
-    match follow_schedule(&task, &audit, config) {
+    match follow_schedule(&task, &audit, &timeline, config) {
         Ok(()) => report(&task, problem).map(|()| pause_after_audit),
         Err(error) => {
             let text = format!("a scheduled base or truncation has failed: {error}");

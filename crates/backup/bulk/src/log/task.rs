@@ -421,7 +421,8 @@ impl<'s, 'a> Task<'s, 'a> {
 
                 return Err(Error::Storage(format!(
                     "{culprit} write to {}: see the server's log. A log needs an object store, or \
-                     a directory that all machines share",
+                     a directory that all machines share and that belongs to the user or the \
+                     group of the stores",
                     archive.name
                 )));
             }
@@ -462,6 +463,7 @@ impl<'s, 'a> Task<'s, 'a> {
         session.meta_delete(&name.global_checkpoint())?;
         session.meta_delete(&name.latest_base())?;
         session.meta_delete(&name.schedule())?;
+        session.meta_delete(&name.clock_jumps())?;
         session.meta_delete(&name.problem())?;
         for keys in [
             name.ranges(),
