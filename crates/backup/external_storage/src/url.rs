@@ -11,8 +11,19 @@ use crate::{Error, Result};
 /// The providers whose servers take the bucket only as part of the host name.
 const VIRTUAL_HOST_PROVIDERS: [&str; 3] = ["alibaba", "netease", "tencent"];
 
+/// The options whose values are secrets. Each has a twin with [`FILE_SUFFIX`], which names a file
+/// with the value.
+const SECRET_OPTIONS: [&str; 5] = [
+    "account-key",
+    "encryption-key",
+    "sas-token",
+    "secret-access-key",
+    "session-token",
+];
+const FILE_SUFFIX: &str = "-file";
+
 /// Parses a path, `local://PATH`, or `SCHEME://BUCKET/PREFIX?OPTION=VALUE&...` with the scheme
-/// `s3`, `gcs`, `gs`, `azure` or `azblob`. It reads the file of the option `credentials-file`.
+/// `s3`, `gcs`, `gs`, `azure` or `azblob`. It reads the files that options name.
 ///
 /// # Errors
 ///
@@ -37,6 +48,43 @@ pub fn parse_url(url: &str) -> Result<StorageBackend> {
     Ok(backend)
 }
 
+/// Returns the name of an option whose value is a secret, if `url` has one.
+#[must_use]
+pub fn secret_option_in(url: &str) -> Option<&'static str> {
+    let (_, rest) = url.split_once("://")?;
+    let (_, query) = rest.split_once('?')?;
+
+    query.split('&').find_map(|option| {
+        let (name, _) = option.split_once('=')?;
+        let name = normalized_name(name);
+
+        SECRET_OPTIONS.into_iter().find(|secret| *secret == name)
+    })
+}
+
+fn normalized_name(name: &str) -> String {
+    name.to_lowercase().replace('_', "-")
+}
+
+/// Replaces an option that names the file of a secret with the option for the secret itself.
+fn with_secret_from_file(name: String, value: String) -> Result<(String, String)> {
+    let secret_name = name.strip_suffix(FILE_SUFFIX);
+    let Some(secret_name) = secret_name.filter(|stem| SECRET_OPTIONS.contains(stem)) else {
+        return Ok((name, value));
+    };
+
+    let unreadable = |error| Error::Invalid(format!("failed to read the {name}: {error}"));
+    let text = std::fs::read_to_string(value).map_err(unreadable)?;
+
+    let secret = text.trim_end_matches(['\r', '\n']);
+
+    // Without a secret, the job would run under the identity of the machine.
+    if secret.is_empty() {
+        return Err(Error::Invalid(format!("the {name} is empty")));
+    }
+    Ok((secret_name.to_owned(), secret.to_owned()))
+}
+
 /// What follows the scheme of a URL.
 struct Parts {
     bucket: String,
@@ -58,7 +106,7 @@ impl Parts {
 
             // A plus sign stays, because keys contain it.
             let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
-            options.push((name.to_lowercase().replace('_', "-"), value));
+            options.push(with_secret_from_file(normalized_name(name), value)?);
         }
 
         Ok(Parts {
@@ -212,11 +260,32 @@ mod tests {
             "hdfs://b",
             "s3://b?unknown=SECRET",
             "s3://b?SECRET",
+            "s3://b?secret-access-key-file=SECRET",
             "gcs://b?credentials-file=SECRET",
             "azure://b?sas-token=sv=1&sig=SECRET",
         ] {
             assert!(!parse_url(wrong).unwrap_err().to_string().contains("SECRET"));
         }
+    }
+
+    #[test]
+    fn secret_is_read_from_its_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "x+y\n").unwrap();
+        let url = format!("s3://b?secret-access-key-file={}", file.path().display());
+
+        let backend = parse_url(&url).unwrap();
+
+        assert_eq!(backend.get_s3().get_secret_access_key(), "x+y");
+        assert_eq!(secret_option_in(&url), None);
+    }
+
+    #[test_case("s3://b?access-key=a&Secret_Access_Key=b", Some("secret-access-key"))]
+    #[test_case("azure://c?sas-token=sv%3D1", Some("sas-token"))]
+    #[test_case("s3://b?access-key=a&profile=backup", None)]
+    #[test_case("/backups?sas-token=1", None)]
+    fn secret_in_a_url_is_found(url: &str, expected: Option<&str>) {
+        assert_eq!(secret_option_in(url), expected);
     }
 
     #[test_case("provider=aws", true)]

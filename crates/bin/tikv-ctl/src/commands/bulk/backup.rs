@@ -67,14 +67,21 @@ fn options_of(console: &Console, args: &BackupArgs) -> anyhow::Result<BackupOpti
 }
 
 pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location> {
+    let location = Location::new(url);
+    if let Some(option) = location.secret_option() {
+        bail!(
+            "every user of this machine can read the {option} in the arguments of tikv-ctl; put it into a file and pass {option}-file=PATH in the URL, or use the provider's environment variables"
+        );
+    }
+
     let Some(path) = &args.key_file else {
-        return Ok(Location::new(url));
+        return Ok(location);
     };
     let name = path.display();
 
     let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {name}"))?;
     match hex::decode(text.trim()) {
-        Ok(key) if KEY_BYTES.contains(&key.len()) => Ok(Location::new(url).encrypted_with(key)),
+        Ok(key) if KEY_BYTES.contains(&key.len()) => Ok(location.encrypted_with(key)),
         _ => {
             bail!("{name} must hold 32, 48 or 64 hexadecimal digits, as from: openssl rand -hex 32")
         }
@@ -147,5 +154,5 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
         "ranges-copied-whole": backup.ranges_copied_whole,
         "left-out": backup.left_out,
     });
-    Output::both(lines.join("\n"), json)
+    Output::lines(lines, json)
 }

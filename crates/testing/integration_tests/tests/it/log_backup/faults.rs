@@ -11,12 +11,14 @@ use super::{Source, is_collected, run};
 use crate::catch_up::metric;
 use crate::change_feed::{commit, request_header};
 use crate::failures::eventually;
+use crate::operations::backup_storage::SECRET_FILE;
 
 pub(super) async fn start_on(storage: &ObjectServer, config: &str) -> Source {
     let mut source = Source::start(config).await;
     let endpoint = storage.endpoint();
-    source.destination =
-        format!("s3://bucket/log?endpoint={endpoint}&access-key=user&secret-access-key=secret");
+    source.destination = format!(
+        "s3://bucket/log?endpoint={endpoint}&access-key=user&secret-access-key-file={SECRET_FILE}"
+    );
 
     source.run("log start DEST");
     source

@@ -470,8 +470,11 @@ fn a_backup_passes_through_s3_and_no_log_has_the_secret() {
         source.http(&address, "GET /minio/health/cluster", "").0 == 200
     });
     let url = |secret: &str| {
+        let file = format!("{dir}/secret");
+        std::fs::write(&file, secret).unwrap();
+
         format!(
-            "s3://bucket/b?endpoint=http://{address}&access-key=test&secret-access-key={secret}"
+            "s3://bucket/b?endpoint=http://{address}&access-key=test&secret-access-key-file={file}"
         )
     };
     let expected = pairs(600, 7);

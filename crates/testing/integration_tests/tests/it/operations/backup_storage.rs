@@ -9,10 +9,16 @@ use test_tools::object_server::{ObjectServer, Response};
 
 use super::backup::{cluster, directory, pairs, read, spawn_ctl, write};
 
+/// A file with a secret that the mock accepts as the key of S3 and of Azure.
+pub(crate) const SECRET_FILE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/storage-secret");
+
 pub(super) fn s3_url(server: &ObjectServer) -> String {
     let endpoint = server.endpoint();
 
-    format!("s3://bucket/b?endpoint={endpoint}&access-key=user&secret-access-key=secret")
+    format!(
+        "s3://bucket/b?endpoint={endpoint}&access-key=user&secret-access-key-file={SECRET_FILE}"
+    )
 }
 
 #[test]
@@ -133,7 +139,9 @@ fn backup_passes_through_gcs_and_azure() {
     std::fs::write(format!("{dir}/key.json"), key.to_string()).unwrap();
     let urls = [
         format!("gcs://bucket/b?endpoint={endpoint}&credentials-file={dir}/key.json"),
-        format!("azure://container/b?endpoint={endpoint}&account-name=a&account-key=a2V5"),
+        format!(
+            "azure://container/b?endpoint={endpoint}&account-name=a&account-key-file={SECRET_FILE}"
+        ),
     ];
 
     let expected = pairs(100, 1);

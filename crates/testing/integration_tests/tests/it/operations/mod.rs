@@ -4,7 +4,7 @@ mod backup;
 mod backup_chains;
 mod backup_keyspaces;
 mod backup_locks;
-mod backup_storage;
+pub(crate) mod backup_storage;
 mod br;
 mod damage_sweep;
 mod deployment;
