@@ -8,7 +8,7 @@ use api_version::ApiVersion;
 use cluster_control::transfer::{Frame, PULL};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
-use external_storage::{Opener, Policy};
+use external_storage::{AllowedStorage, Opener, Policy};
 use futures::future::{BoxFuture, select};
 use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
 use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
@@ -38,6 +38,8 @@ pub struct BackupParts<E: KvEngine> {
     pub api_version: ApiVersion,
     /// The storages to which the store may write.
     pub policy: Policy,
+    /// Whether the store rejects a request whose files would not be encrypted.
+    pub needs_key: bool,
     /// The number of requests that run at once, each on a thread of its own. Further ones wait.
     pub threads: usize,
     /// A part ends at this many bytes of keys and values.
@@ -147,7 +149,7 @@ impl<E: KvEngine> BackupService<E> {
             }
 
             // The store writes with its own credentials, and to its own disk.
-            let allows_any_storage = self.parts.policy.allowed.is_empty();
+            let allows_any_storage = self.parts.policy.allowed == AllowedStorage::Any;
             match allows_any_storage && has_storage(request, responses) {
                 true => Err(Denial::Storage),
                 false => Ok(()),
@@ -171,7 +173,7 @@ async fn serve<E: KvEngine>(
         Ok(()) => {}
         Err(error @ Error::Disconnected(_)) => return Err(error),
         Err(error) => {
-            tracing::warn!(%error, "backup request failed");
+            tracing::warn!(error = %logger::Redacted(&error), "backup request failed");
             for _ in 0..error.repeats() {
                 responses.send(Frame::Message(error.response())).await?;
             }

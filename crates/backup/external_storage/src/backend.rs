@@ -18,19 +18,30 @@ use crate::local::Local;
 use crate::opener::complete;
 use crate::{Error, Result, describe};
 
-/// The storages that requests may make a store use. The default allows all.
-#[derive(Clone, Debug, Default)]
-pub struct Policy {
+/// The places that the operator has allowed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AllowedStorage {
+    /// Every directory and URL.
+    Any,
     /// Directories, and URLs of the form `https://HOST/BUCKET`, `s3://BUCKET`, `gcs://BUCKET` or
     /// `azure://CONTAINER` with an optional prefix. Each allows what lies below it. An empty list
-    /// allows everything.
-    pub allowed: Vec<String>,
+    /// allows nothing.
+    Listed(Vec<String>),
+}
+
+/// The storages that requests may make a store use.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    /// The places that requests may name.
+    pub allowed: AllowedStorage,
     /// The store's data directory, which is never allowed.
     pub data_dir: Option<PathBuf>,
 }
 
 impl Policy {
     pub(crate) fn open_local(&self, backend: &StorageBackend) -> Result<Local> {
+        self.check_allows_something(backend)?;
+
         let path = Path::new(backend.get_local().get_path());
         let local = Local::open(path, self.data_dir.clone())?;
 
@@ -47,6 +58,8 @@ impl Policy {
         requested: &StorageBackend,
         environment: &Environment,
     ) -> Result<StorageBackend> {
+        self.check_allows_something(requested)?;
+
         let completed = complete(requested, environment)?;
         let mut urls = vec![describe(&completed)];
 
@@ -72,7 +85,7 @@ impl Policy {
                 describe(&completed)
             )));
         }
-        if self.allowed.is_empty() && selects_other_identity(requested) {
+        if self.allowed == AllowedStorage::Any && selects_other_identity(requested) {
             return Err(Error::PermissionDenied(format!(
                 "without keys, the options role-arn and profile need {} in backup.allowed-storage \
                  of this store",
@@ -82,13 +95,24 @@ impl Policy {
         Ok(completed)
     }
 
+    /// Rejects a request before the store looks at its files or its environment, whose errors would
+    /// hide the cause, and tell the client which paths exist.
+    fn check_allows_something(&self, backend: &StorageBackend) -> Result<()> {
+        self.check(backend, |_| true)
+    }
+
     fn check(&self, backend: &StorageBackend, contains: impl Fn(&str) -> bool) -> Result<()> {
-        if self.allowed.is_empty() || self.allowed.iter().any(|allowed| contains(allowed)) {
+        let AllowedStorage::Listed(places) = &self.allowed else {
+            return Ok(());
+        };
+        if places.iter().any(|allowed| contains(allowed)) {
             return Ok(());
         }
 
         Err(Error::PermissionDenied(format!(
-            "{} is not in backup.allowed-storage of this store",
+            "{} is not in backup.allowed-storage of this store, which keeps clients from copying \
+             the data to a place of their choice; use a listed place, or add this one on every \
+             store and restart them",
             describe(backend)
         )))
     }
@@ -148,6 +172,26 @@ mod tests {
     use super::*;
     use crate::{Opener, Retry, parse_url};
 
+    /// The decision opens no client, so no URL is called.
+    #[test]
+    fn empty_list_allows_nothing() {
+        let policy = Policy {
+            allowed: AllowedStorage::Listed(Vec::new()),
+            data_dir: None,
+        };
+        let home = tempfile::tempdir().unwrap();
+
+        for directory in [home.path(), &home.path().join("missing")] {
+            let backend = parse_url(directory.to_str().unwrap()).unwrap();
+            let opened = policy.open_local(&backend);
+            assert!(matches!(opened, Err(Error::PermissionDenied(_))));
+        }
+
+        let backend = parse_url("s3://bucket?access-key=a&secret-access-key=b").unwrap();
+        let admitted = policy.admit_cloud(&backend, &Environment::default());
+        assert!(matches!(admitted, Err(Error::PermissionDenied(_))));
+    }
+
     #[test]
     fn policy_allows_only_listed_storages_outside_the_data_directory() {
         let home = tempfile::tempdir().unwrap();
@@ -157,7 +201,10 @@ mod tests {
         }
         let path = |name: &str| home.join(name).display().to_string();
         let policy = Policy {
-            allowed: vec![path("ok"), "http://127.0.0.1:1/bucket/ours".to_owned()],
+            allowed: AllowedStorage::Listed(vec![
+                path("ok"),
+                "http://127.0.0.1:1/bucket/ours".to_owned(),
+            ]),
             data_dir: Some(home.join("ok/data")),
         };
         let runtime = Stepper::new(0).runtime();

@@ -4,8 +4,8 @@ use online_config::ReadableSize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Problem;
 use super::checks::within;
+use super::{Config, Problem};
 
 /// `[backup]`
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -19,8 +19,9 @@ pub struct BackupConfig {
     pub sst_max_size: ReadableSize,
     /// The only places to which clients may make the store write backups, and from which they may
     /// make it download: directories, `s3://BUCKET/PREFIX`, `gcs://BUCKET/PREFIX`,
-    /// `azure://CONTAINER/PREFIX` or `https://HOST/BUCKET/PREFIX`. If empty, any client can make it
-    /// use any directory but its data directory, and any URL.
+    /// `azure://CONTAINER/PREFIX` or `https://HOST/BUCKET/PREFIX`. An empty list allows nothing,
+    /// unless all ports of the server are on loopback: then it allows any URL, and any directory
+    /// but the data directory.
     pub allowed_storage: Vec<String>,
 }
 
@@ -53,6 +54,15 @@ impl BackupConfig {
     }
 }
 
+impl Config {
+    /// Returns whether clients may make the store use any backup storage. That is the default only
+    /// for a server that other machines cannot reach.
+    #[must_use]
+    pub fn allows_any_storage(&self) -> bool {
+        self.backup.allowed_storage.is_empty() && self.listens_only_on_loopback()
+    }
+}
+
 /// `[import]`
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
@@ -71,5 +81,21 @@ impl Default for ImportConfig {
 impl ImportConfig {
     pub(crate) fn validate(&self, problems: &mut Vec<Problem>) {
         within(problems, "import.num-threads", &self.num_threads, &1, &256);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case("", true; "loopback")]
+    #[test_case("backup.allowed-storage = ['/backups']", false; "loopback with a list")]
+    #[test_case("server.addr = '192.0.2.1:1'", false; "beyond loopback")]
+    fn any_storage_is_allowed_only_on_loopback(text: &str, expected: bool) {
+        let config = Config::from_toml(text).unwrap().config;
+
+        assert_eq!(config.allows_any_storage(), expected);
     }
 }

@@ -7,8 +7,8 @@ use test_case::test_case;
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::*;
-use crate::parse_url;
 use crate::retry::is_unavailable;
+use crate::{AllowedStorage, parse_url};
 
 const KEYS: &str = "access-key=user&secret-access-key=secret";
 const OWN_KEYS: [(&str, &str); 3] = [
@@ -44,9 +44,15 @@ fn write(opener: &Opener, backend: &StorageBackend) -> Result<()> {
     opener.open(backend)?.write_all("name", b"bytes")
 }
 
-fn policy(allowed: &[&str]) -> Policy {
+/// Without `places`, this is the policy of a store on loopback.
+fn policy(places: &[&str]) -> Policy {
+    let allowed = match places {
+        [] => AllowedStorage::Any,
+        _ => AllowedStorage::Listed(places.iter().map(ToString::to_string).collect()),
+    };
+
     Policy {
-        allowed: allowed.iter().map(ToString::to_string).collect(),
+        allowed,
         data_dir: None,
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn open_gate(security: &Security, config: &Config, data_dir: &DataDir
     let settings = GateSettings {
         node_names: config.security.node_names.clone(),
         directory: data_dir.path().to_owned(),
-        allows_any_storage: config.backup.allowed_storage.is_empty(),
+        allows_any_storage: config.allows_any_storage(),
     };
 
     Gate::of(security)

@@ -20,7 +20,7 @@ mod range_count;
 use std::sync::Arc;
 
 use engine_rocks::RocksEngine;
-use external_storage::Policy;
+use external_storage::{AllowedStorage, Policy};
 use resource_control::BackgroundLimits;
 use storage::CausalTs;
 use store_tasks::{FeedReports, StoreContext};
@@ -43,8 +43,15 @@ pub(crate) struct FeatureContext<'a> {
 impl FeatureContext<'_> {
     /// Returns the external storages that clients may name.
     fn storage_policy(&self) -> Policy {
+        let config = &self.store.config;
+        let allowed = if config.allows_any_storage() {
+            AllowedStorage::Any
+        } else {
+            AllowedStorage::Listed(config.backup.allowed_storage.clone())
+        };
+
         Policy {
-            allowed: self.store.config.backup.allowed_storage.clone(),
+            allowed,
             data_dir: Some(self.store.node.data_dir.path().to_owned()),
         }
     }
