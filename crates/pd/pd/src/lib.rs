@@ -4,6 +4,7 @@
 mod access_control;
 mod config;
 mod connection_slots;
+mod disconnect;
 #[cfg(test)]
 mod fixture;
 mod frontend;
@@ -24,6 +25,7 @@ pub mod rpc_table;
 mod service;
 
 pub use config::{GC_TIME_MAX, GC_TIME_MIN, LogLevelHandler, PdConfig};
+pub use disconnect::until_disconnected;
 pub use frontend::{Frontend, MESSAGE_BYTES_MAX, grpc_server, member_info};
 pub use http::{HttpRoute, ROUTES as HTTP_ROUTES, http_rules, local_routes, profile_route};
 pub use instance::{PdInstance, RegionHeartbeats};

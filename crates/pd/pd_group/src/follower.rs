@@ -24,7 +24,7 @@ use grpcio::{
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use pd::{Backend, PdConfig, Result, guard_routes, rpc_table};
+use pd::{Backend, PdConfig, Result, guard_routes, rpc_table, until_disconnected};
 use runtime::{Runtime, Timer};
 use security::{
     CALLER_HEADER, Caller, Gate, RECIPIENT_HEADER, Recipient, Security, fallback_addresses,
@@ -230,10 +230,20 @@ impl<E: KvEngine> Follower<E> {
             status_of(error)
         };
         let receiving = Box::pin(async {
-            while let Some(response) = responses.try_next().await.map_err(on_failure)? {
-                send(sink, response).await?;
+            loop {
+                // A watch outlives its requests. Without this, an idle one would outlive its
+                // client too, here and on the leader.
+                let next = tokio::select! {
+                    biased;
+                    next = responses.try_next() => next.map_err(on_failure)?,
+                    error = until_disconnected(sink) => return Err(status_of(error)),
+                };
+
+                match next {
+                    Some(response) => send(sink, response).await?,
+                    None => return Ok(()),
+                }
             }
-            Ok(())
         });
         let forwarded = Box::pin(async {
             match select(sending, receiving).await {

@@ -190,6 +190,24 @@ fn a_watch_sees_every_write_in_order_and_the_end_of_a_lease() {
 }
 
 #[test]
+fn watch_goes_on_after_the_client_closes_its_sending_side() {
+    let world = World::bootstrapped();
+    let etcd = Etcd::of(&world);
+
+    let mut watching = Watching::open(&etcd);
+    assert!(watching.create("k", "", 0, 0).get_created());
+    block_on(watching.sink.close()).unwrap();
+
+    for value in ["first", "second"] {
+        etcd.put("k", value, 0);
+
+        let response = watching.next();
+        let event = &response.get_events()[0];
+        assert_eq!(event.get_kv().get_value(), value.as_bytes());
+    }
+}
+
+#[test]
 fn watchers_share_a_stream_and_the_past_ends_at_the_compaction() {
     let world = World::bootstrapped();
     let etcd = Etcd::of(&world);

@@ -4,6 +4,8 @@
 //! durable or the client is ready for more, the stream continues from that position. So a client
 //! that does not read holds one batch, and a watcher that falls behind compaction is cancelled with
 //! that reason.
+//!
+//! As in etcd, a client that closes its sending side keeps its watchers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +26,7 @@ use super::super::streams::malformed;
 use super::super::{Service, Shared};
 use super::status_of;
 use crate::access_control::EtcdClaims as _;
-use crate::{Error, Result};
+use crate::{Error, Result, until_disconnected};
 
 /// The id that stands for no watcher.
 const NO_WATCHER: i64 = -1;
@@ -130,14 +132,23 @@ impl Watching<'_> {
         let mut groups = self.shared.cluster.groups();
         let timer = &self.shared.runtime.timer;
         let mut progress = timer.sleep(PROGRESS_INTERVAL);
+        let mut is_half_closed = false;
+
         loop {
             self.deliver().await?;
+
+            // No request can add a watcher, so there will never be anything to send.
+            if is_half_closed && self.watchers.is_empty() {
+                return Ok(());
+            }
+
             tokio::select! {
                 biased;
-                request = stream.next() => match request {
+                request = stream.next(), if !is_half_closed => match request {
                     Some(request) => self.take(request?).await?,
-                    None => return Ok(()),
+                    None => is_half_closed = true,
                 },
+                _ = until_disconnected(&mut self.sink), if is_half_closed => return Err(End::Gone),
                 group = Cluster::next_group(&mut groups) => group?,
                 () = &mut progress => {
                     progress = timer.sleep(PROGRESS_INTERVAL);
