@@ -5,6 +5,7 @@
 //! a client's rights. `access` makes the decisions.
 
 mod audit;
+mod browsers;
 mod caller;
 mod policy_file;
 mod tunnels;
@@ -23,6 +24,7 @@ use runtime::Clock;
 use tokio::sync::watch;
 
 use self::audit::AuditLog;
+use self::browsers::BrowserChecker;
 use self::caller::Protocol;
 pub use self::caller::{CALLER_HEADER, Caller, Identity, REJECTION_WORDS, Rejection};
 pub use self::tunnels::Tunnel;
@@ -161,11 +163,14 @@ impl Gate {
         settings.is_some_and(|settings| settings.allows_any_storage)
     }
 
-    /// Makes `server` check the role of every call, except those whose handlers do.
+    /// Makes `server` check the role of every call, except those whose handlers do. With TLS it
+    /// also rejects the calls of browsers.
     #[must_use]
     pub fn guard(&self, server: ServerBuilder) -> ServerBuilder {
         match self.0 {
-            Some(_) => server.add_checker(RoleChecker(self.clone())),
+            Some(_) => server
+                .add_checker(BrowserChecker)
+                .add_checker(RoleChecker(self.clone())),
             None => server,
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
     CallOption, Channel, ChannelBuilder, Client, ClientDuplexReceiver, ClientDuplexSender,
-    Environment, GrpcSlice, Marshaller, MessageReader, Method, MethodType, Server, ServerBuilder,
-    ServiceBuilder, WriteFlags,
+    Environment, GrpcSlice, Marshaller, MessageReader, MetadataBuilder, Method, MethodType, Server,
+    ServerBuilder, ServiceBuilder, WriteFlags,
 };
 use security::{Recipient, Security};
 use test_tools::tier::time_limit;
@@ -97,6 +97,14 @@ impl EchoClient {
 
     pub(crate) fn call(&self, bytes: &[u8]) -> grpcio::Result<Vec<u8>> {
         self.0.unary_call(&UNARY, &bytes.to_vec(), options())
+    }
+
+    pub(crate) fn call_with_header(&self, name: &str, value: &str) -> grpcio::Result<Vec<u8>> {
+        let mut headers = MetadataBuilder::new();
+        headers.add_str(name, value).unwrap();
+
+        let options = options().headers(headers.build());
+        self.0.unary_call(&UNARY, &Vec::new(), options)
     }
 
     pub(crate) fn open(&self) -> Open {

@@ -56,6 +56,19 @@ fn a_certified_client_is_served() {
 }
 
 #[test]
+fn web_page_is_rejected_despite_the_certificate_of_its_browser() {
+    let stage = Stage::new();
+    let echo = stage.echo(|_| {});
+
+    let pair = stage.authority.certify("client", &[]);
+    let files = Dir::new(&stage.authority.pem(), &pair);
+    let browser = EchoClient::connect(&files.security(), &stage.env, &echo.addr);
+
+    let result = browser.call_with_header("origin", "https://page.example");
+    assert_eq!(rejection(result).0, RpcStatusCode::PERMISSION_DENIED);
+}
+
+#[test]
 fn without_certificates_everything_is_plain() {
     let plain = Security::new(&Config::default()).unwrap();
     assert!(!plain.is_enabled());
