@@ -34,6 +34,15 @@ pub enum KeyWrite {
     Delete(Vec<u8>),
 }
 
+impl KeyWrite {
+    /// Returns the value of the write's record.
+    pub fn encode(&self) -> Result<Vec<u8>> {
+        event_of(self)
+            .write_to_bytes()
+            .map_err(|error| Error::Refused(format!("failed to encode event: {error}")))
+    }
+}
+
 /// One change to the etcd store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EtcdChange {
@@ -73,10 +82,7 @@ impl EtcdChange {
     pub fn encode(&self, batch: &mut MetaBatch) -> Result<()> {
         match self {
             EtcdChange::Write(position, write) => {
-                let value = event_of(write)
-                    .write_to_bytes()
-                    .map_err(|error| Error::Refused(format!("failed to encode event: {error}")))?;
-                batch.put(record_key(*position), value);
+                batch.put(record_key(*position), write.encode()?);
             }
             EtcdChange::Compact {
                 revision,

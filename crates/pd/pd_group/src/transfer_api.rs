@@ -12,6 +12,7 @@ use futures::channel::oneshot;
 use pd::{Error, Result};
 use pd_core::change::Change;
 use pd_etcd::meta_store::{MetaBatch, MetaStore};
+use pd_etcd::{EtcdChange, KeyWrite};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -29,17 +30,23 @@ const IMPORT_BYTES_MAX: usize = 256 << 20;
 const PAGE_ENTRIES_MAX: usize = 4096;
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
+/// The etcd keys of TiDB, BR and TiCDC. Their values include the key and the credentials of a log
+/// backup, and the passwords of TiCDC's sinks.
+const SECRET_PREFIXES: [&[u8]; 3] = [b"/tidb/", b"/ticdc/", b"/keyspaces/tidb/"];
+
 type Shared<E> = State<Arc<Roster<E>>>;
 
 pub(crate) fn routes<E: KvEngine>() -> Router<Arc<Roster<E>>> {
     let read = |State(roster): Shared<E>, Query(page): Query<PageQuery>| async move {
-        respond(read_page(&roster, &page.from))
+        respond(read_page(&roster, &page))
     };
     let write = |State(roster): Shared<E>, body: Bytes| async move {
         respond(import(&roster, &body).await)
     };
-    let set = |State(roster): Shared<E>, Path(token): Path<u64>| async move {
-        respond(change_fence(&roster, FenceChange::Set(token)).await)
+    let set = |State(roster): Shared<E>,
+               Path(token): Path<u64>,
+               Query(query): Query<FenceQuery>| async move {
+        respond(set_fence(&roster, token, &query).await)
     };
     let lift = |State(roster): Shared<E>, Path(token): Path<u64>| async move {
         respond(change_fence(&roster, FenceChange::Lift(token)).await)
@@ -75,11 +82,25 @@ struct PageQuery {
     /// The first key, in hexadecimal.
     #[serde(default)]
     from: String,
+    /// Whether the request must fail instead of getting entries without their secrets.
+    #[serde(default)]
+    whole: bool,
 }
 
 /// Returns some entries of this server's copy. They are final if that copy has a fence.
-fn read_page<E: KvEngine>(roster: &Roster<E>, from: &str) -> Result<Value> {
-    let entries = metadata(roster.engine())?.scan_page(&decode_hex(from)?, PAGE_ENTRIES_MAX)?;
+///
+/// Only a fenced copy comes with its secrets. A hand-back copies that one, and reads a serving PD
+/// only for its checks, which need no secret.
+fn read_page<E: KvEngine>(roster: &Roster<E>, query: &PageQuery) -> Result<Value> {
+    let store = metadata(roster.engine())?;
+    let is_fenced = fence::token(&store)?.is_some();
+
+    if query.whole && !is_fenced {
+        let reason = "only a fenced PD returns its whole metadata, which has secrets";
+        return Err(Error::Refused(reason.to_owned()));
+    }
+
+    let entries = store.scan_page(&decode_hex(&query.from)?, PAGE_ENTRIES_MAX)?;
 
     let mut page = Vec::new();
     let mut page_bytes = 0;
@@ -88,10 +109,35 @@ fn read_page<E: KvEngine>(roster: &Roster<E>, from: &str) -> Result<Value> {
             break;
         }
 
+        let value = if is_fenced {
+            value
+        } else {
+            without_secret(&key, value)?
+        };
+
         page_bytes += key.len() + value.len();
         page.push([hex::encode(key), hex::encode(value)]);
     }
     Ok(json!(page))
+}
+
+/// Returns the value of a metadata entry. If it is the put of an etcd key that may have a secret,
+/// it becomes the put of an empty value.
+fn without_secret(key: &[u8], value: Vec<u8>) -> Result<Vec<u8>> {
+    let Some(EtcdChange::Write(_, KeyWrite::Put(mut pair))) = EtcdChange::decode(key, &value)?
+    else {
+        return Ok(value);
+    };
+
+    if !SECRET_PREFIXES
+        .iter()
+        .any(|prefix| pair.key.starts_with(prefix))
+    {
+        return Ok(value);
+    }
+
+    pair.clear_value();
+    KeyWrite::Put(pair).encode()
 }
 
 #[derive(Deserialize)]
@@ -149,6 +195,31 @@ async fn import<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Result<Value> {
 
     result.await.unwrap_or(Err(Error::Stopped))?;
     Ok(json!("This server has the metadata, and is fenced."))
+}
+
+#[derive(Deserialize)]
+struct FenceQuery {
+    /// Whether to fence a PD that is embedded in the stores' servers.
+    #[serde(default)]
+    force: bool,
+}
+
+async fn set_fence<E: KvEngine>(
+    roster: &Roster<E>,
+    token: u64,
+    query: &FenceQuery,
+) -> Result<Value> {
+    // `hand-back` moves only a PD of pd-servers, so nothing would complete or undo this fence.
+    if roster.local.is_embedded() && !query.force {
+        return Err(Error::InvalidArgument(
+            "nothing was changed: a fence stops the whole cluster, and tikv-ctl cannot move an \
+             embedded PD; replace its members with pd-servers first, or add ?force=true to move \
+             its metadata by hand"
+                .to_owned(),
+        ));
+    }
+
+    change_fence(roster, FenceChange::Set(token)).await
 }
 
 async fn change_fence<E: KvEngine>(roster: &Roster<E>, change: FenceChange) -> Result<Value> {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use pd_takeover::{Pause, export, is_store_generation};
 use serde_json::json;
 
-use super::own_pd::OwnPd;
+use super::own_pd::{Extent, OwnPd};
 use super::tikv_pd::{Baseline, Phase, TikvPd};
 use super::verify::{Arrival, observe};
 use super::{Context, plan};
@@ -98,7 +98,8 @@ async fn prepare(
 
     let now = context.unix_seconds();
     let no_pause = Pause { began_at: now, now };
-    let converted = export(&own_pd.read_metadata(address)?, &tikv_pd.dump()?, no_pause)?;
+    let entries = own_pd.read_metadata(address, Extent::ForChecks)?;
+    let converted = export(&entries, &tikv_pd.dump()?, no_pause)?;
 
     let mut findings = converted.findings;
     let tikv_urls = [tikv_pd.member_urls()?, context.tikv.pd.clone()].concat();
@@ -138,7 +139,7 @@ async fn copy_back(
 ) -> anyhow::Result<()> {
     print_notice("fencing the pd-servers");
     let address = own_pd.set_fence(context.new_token(), context).await?;
-    let entries = own_pd.read_metadata(address)?;
+    let entries = own_pd.read_metadata(address, Extent::Whole)?;
 
     let pause = tikv_pd.pause(context);
     let converted = export(&entries, &tikv_pd.dump()?, pause)?;

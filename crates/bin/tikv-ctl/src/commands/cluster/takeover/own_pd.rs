@@ -25,6 +25,15 @@ const NOT_LEADER: u16 = 503;
 const ELECTION_MAX: Duration = Duration::from_secs(30);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
 
+/// How much of the metadata a read needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// A server that is not fenced leaves out the values that may have secrets.
+    ForChecks,
+    /// The read fails unless the server is fenced.
+    Whole,
+}
+
 /// The servers of `--pd` that respond.
 pub(super) struct OwnPd<'a> {
     target: &'a Target,
@@ -141,8 +150,9 @@ impl<'a> OwnPd<'a> {
     }
 
     /// Reads the metadata of one server.
-    pub(super) fn read_metadata(&self, address: &str) -> anyhow::Result<Entries> {
+    pub(super) fn read_metadata(&self, address: &str, extent: Extent) -> anyhow::Result<Entries> {
         let server = Status::new(self.target, address)?;
+        let is_whole = extent == Extent::Whole;
         let mut entries = Entries::new();
 
         loop {
@@ -151,9 +161,10 @@ impl<'a> OwnPd<'a> {
                 .next_back()
                 .map(|key| [key, &[0][..]].concat());
             let from = hex::encode(after_last.unwrap_or_default());
+            let path = format!("{METADATA_PATH}?from={from}&whole={is_whole}");
 
             let body = server
-                .send(&Request::Get, &format!("{METADATA_PATH}?from={from}"))?
+                .send(&Request::Get, &path)?
                 .map_err(|rejection| anyhow!("failed to read from {address}: {rejection}"))?;
             let page: Vec<[String; 2]> = serde_json::from_str(&body)?;
 
