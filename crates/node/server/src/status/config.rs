@@ -27,8 +27,25 @@ pub(super) async fn get(State(shared): Node, uri: Uri) -> Response {
         config = config.effective();
     }
     match serde_json::to_value(&config) {
-        Ok(value) => json_response(StatusCode::OK, &value),
+        Ok(mut value) => {
+            redact_key_commands(&mut value);
+            json_response(StatusCode::OK, &value)
+        }
         Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
+
+/// Hides the arguments of the programs that fetch master keys. One may be the token of a KMS.
+fn redact_key_commands(config: &mut Value) {
+    for key in ["master-key", "previous-master-key"] {
+        let command = config.pointer_mut(&format!("/security/encryption/{key}/command"));
+        let Some(Value::Array(words)) = command else {
+            continue;
+        };
+
+        for argument in words.iter_mut().skip(1) {
+            *argument = Value::from("?");
+        }
     }
 }
 
@@ -131,5 +148,27 @@ fn change_response(outcome: node_config::Result<()>) -> Response {
             let body = json!({ "error": format!("nothing was changed: {error}{advice}") });
             json_response(StatusCode::INTERNAL_SERVER_ERROR, &body)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_config::Config;
+
+    use super::*;
+
+    #[test]
+    fn arguments_of_a_key_program_are_not_shown() {
+        let file = "[security.encryption]\n\
+                    master-key = { type = 'program', command = ['kms', '--token=hunter2'] }\n\
+                    previous-master-key = { type = 'program', command = ['kms', 'hunter2'] }";
+        let config = Config::from_toml(file).unwrap().config;
+
+        let mut shown = serde_json::to_value(&config).unwrap();
+        redact_key_commands(&mut shown);
+
+        let command = &shown["security"]["encryption"]["master-key"]["command"];
+        assert_eq!(command, &json!(["kms", "?"]));
+        assert!(!shown.to_string().contains("hunter2"), "{shown}");
     }
 }
