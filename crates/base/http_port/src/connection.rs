@@ -1,4 +1,6 @@
 //! Serves one HTTP/1.1 connection, within limits that keep a slow client from holding it.
+//!
+//! This is the only place that serves HTTP, and it takes a [`Guard`]. So no port lacks one.
 
 use std::error::Error;
 use std::io;
@@ -7,10 +9,13 @@ use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
-use hyper::service::HttpService;
+use hyper::service::{Service, service_fn};
+use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_io_timeout::TimeoutStream;
+
+use crate::guard::{Guard, protect_response};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -29,18 +34,34 @@ pub struct Http1Limits {
 }
 
 impl Http1Limits {
-    /// Serves requests until the connection closes. Once `drain` has resolved, it closes after the
-    /// current response.
-    pub async fn serve<S>(
+    /// Serves requests until the connection closes. `service` gets those that `guard` admits. Once
+    /// `drain` has resolved, the connection closes after the current response.
+    pub async fn serve<S, B>(
         self,
         stream: impl AsyncRead + AsyncWrite,
+        guard: &Guard<B>,
         service: S,
         drain: impl Future<Output = ()>,
     ) -> io::Result<()>
     where
-        S: HttpService<Incoming, Error: Into<BoxError>>,
-        S::ResBody: Body<Error: Into<BoxError>> + 'static,
+        S: Service<Request<Incoming>, Response = Response<B>, Error: Into<BoxError>>,
+        B: Body<Error: Into<BoxError>> + 'static,
     {
+        let respond_to_rejection = guard.respond;
+        let guarded = service_fn(move |mut request: Request<Incoming>| {
+            let admitted = guard.admit(&mut request).map(|()| service.call(request));
+
+            async move {
+                let mut response = match admitted {
+                    Ok(handling) => handling.await?,
+                    Err(rejection) => respond_to_rejection(rejection),
+                };
+
+                protect_response(response.headers_mut());
+                Ok::<_, S::Error>(response)
+            }
+        });
+
         let mut stream = TimeoutStream::new(stream);
         stream.set_read_timeout(self.read_timeout);
         stream.set_write_timeout(Some(self.write_timeout));
@@ -51,7 +72,7 @@ impl Http1Limits {
             .timer(TokioTimer::new())
             .header_read_timeout(self.head_timeout)
             .max_buf_size(self.head_bytes_max)
-            .serve_connection(TokioIo::new(Box::pin(stream)), service);
+            .serve_connection(TokioIo::new(Box::pin(stream)), guarded);
         let mut connection = pin!(connection);
 
         let outcome = tokio::select! {
@@ -70,11 +91,10 @@ impl Http1Limits {
 mod tests {
     use std::future::{pending, ready};
 
-    use hyper::Response;
-    use hyper::service::service_fn;
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;
+    use crate::{Exposure, HostRule};
 
     const SHORT: Duration = Duration::from_millis(10);
     const LONG: Duration = Duration::from_secs(3600);
@@ -91,8 +111,15 @@ mod tests {
             write_timeout,
         };
         let service = service_fn(|_| ready(io::Result::Ok(Response::new("x".repeat(1000)))));
+        let guard = Guard {
+            host_rule: HostRule::AnyName,
+            exposure_of: |_| Exposure::Private,
+            has_entity_tag: |_| false,
+            respond: |rejection| Response::new(rejection.to_string()),
+        };
 
-        let error = limits.serve(server, service, pending()).await.unwrap_err();
+        let served = limits.serve(server, &guard, service, pending());
+        let error = served.await.unwrap_err();
         format!("{error:?}")
     }
 

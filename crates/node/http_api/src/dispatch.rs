@@ -1,10 +1,10 @@
-//! The steps that all requests share: origin, route, parameters, role, limits, body and keyspace.
+//! The steps that all requests share: route, parameters, role, limits, body and keyspace.
 //! The cheap rejections come first, and none of them waits for the body.
 
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, header};
+use axum::http::{HeaderMap, HeaderValue, Request, header};
 use axum::response::Response;
 use futures::TryStreamExt as _;
 use hyper::body::{Body as _, Incoming};
@@ -21,26 +21,11 @@ use crate::query::{Query, percent_decoded};
 use crate::routes::{self, Operation, Route};
 use crate::shares::Shares;
 use crate::watch::Watches;
-use crate::{key, list, metrics, openapi, origin, txn, wire};
-
-/// No browser may render a response or hand it to another origin, and no cache may keep one.
-const SAFETY_HEADERS: [(HeaderName, &str); 4] = [
-    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    (
-        header::CONTENT_SECURITY_POLICY,
-        "default-src 'none'; sandbox",
-    ),
-    (
-        HeaderName::from_static("cross-origin-resource-policy"),
-        "same-origin",
-    ),
-    (header::CACHE_CONTROL, "no-store"),
-];
+use crate::{guard, key, list, metrics, openapi, txn, wire};
 
 /// The state that all connections share.
 pub(crate) struct Api {
     pub(crate) keyspaces: Keyspaces,
-    pub(crate) allowed_hosts: Vec<String>,
     pub(crate) body_bytes_max: usize,
     pub(crate) memory: MemoryBudget,
     pub(crate) shares: Shares,
@@ -58,24 +43,15 @@ impl Api {
     ) -> Response {
         let uri = request.uri().clone();
 
-        let mut response = match self.route(caller, request).await {
+        let response = match self.route(caller, request).await {
             Ok(response) => response,
             Err(error) => error_response(error, uri.path()),
         };
 
-        for (name, value) in SAFETY_HEADERS {
-            let value = HeaderValue::from_static(value);
-            response.headers_mut().insert(name, value);
-        }
-        response
+        guard::with_safety_headers(response)
     }
 
     async fn route(&self, caller: Option<Caller>, request: Request<Incoming>) -> Result<Response> {
-        // A load balancer's probe has any `Host`, and its response has no data.
-        if request.uri().path() != routes::HEALTH_PATH {
-            origin::check(request.headers(), &self.allowed_hosts)?;
-        }
-
         let (route, encoded_key) = routes::find(request.method(), request.uri().path())?;
         let key = percent_decoded(encoded_key)?;
 

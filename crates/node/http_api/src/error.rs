@@ -35,6 +35,7 @@ pub(crate) enum Code {
     IdempotencyKeyReused,
     TooManyRequests,
     Internal,
+    NotImplemented,
     Unavailable,
     OutcomeUnknown,
 }
@@ -58,6 +59,7 @@ impl Code {
             }
             Code::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
             Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            Code::NotImplemented => StatusCode::NOT_IMPLEMENTED,
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Code::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
         }

@@ -10,9 +10,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use futures::FutureExt as _;
 use futures::future::{join_all, select};
-use http_port::{Accepted, EventLoop, Http1Limits, accept_all};
+use http_port::{Accepted, EventLoop, Guard, Http1Limits, accept_all};
 use hyper::service::service_fn;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::{
@@ -24,10 +25,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::dispatch::Api;
+use crate::guard;
 use crate::keyspaces::Keyspaces;
 use crate::limits::Limits;
 use crate::memory::MemoryBudget;
-use crate::origin::ANY_HOST;
 use crate::shares::Shares;
 use crate::watch::Watches;
 
@@ -74,6 +75,7 @@ pub struct ApiServer {
 struct Connections {
     api: Api,
     acceptor: Option<HttpAcceptor>,
+    guard: Guard<Body>,
     gate: Gate,
     connections_max: usize,
     slots: Arc<Semaphore>,
@@ -170,16 +172,11 @@ impl Connections {
         let security = &options.security;
         let limits = options.limits;
 
-        let allowed_hosts = match security.is_enabled() {
-            true => vec![ANY_HOST.to_owned()],
-            false => options.allowed_hosts,
-        };
         let watches = Watches::new(limits.watches_max, runtime.timer.clone(), draining.clone());
 
         Connections {
             api: Api {
                 keyspaces,
-                allowed_hosts,
                 body_bytes_max: limits.body_bytes_max,
                 memory: MemoryBudget::new(limits.in_flight_bytes_max()),
                 shares: Shares::new(limits),
@@ -192,6 +189,7 @@ impl Connections {
                 ClientCertificate::Required,
                 HttpVersions::One,
             ),
+            guard: guard::new(security, options.allowed_hosts),
             gate: Gate::of(security),
             connections_max: limits.connections_max,
             slots: Arc::new(Semaphore::new(limits.connections_max)),
@@ -283,6 +281,8 @@ impl Connections {
             response.map(Ok::<_, Infallible>).boxed()
         });
 
-        LIMITS.serve(stream, service, self.draining.wait()).await
+        LIMITS
+            .serve(stream, &self.guard, service, self.draining.wait())
+            .await
     }
 }

@@ -18,7 +18,7 @@ use crate::watch::{ChangesEvent, EVENT_STREAM, LAST_EVENT_ID, ProgressEvent, Sta
 use crate::wire::JSON;
 
 /// The errors that every route can return.
-const COMMON_ERRORS: [Code; 10] = [
+const COMMON_ERRORS: [Code; 11] = [
     Code::InvalidRequest,
     Code::PermissionDenied,
     Code::ForbiddenOrigin,
@@ -28,6 +28,7 @@ const COMMON_ERRORS: [Code; 10] = [
     Code::TooLarge,
     Code::TooManyRequests,
     Code::Internal,
+    Code::NotImplemented,
     Code::Unavailable,
 ];
 

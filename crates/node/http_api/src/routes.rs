@@ -187,6 +187,14 @@ pub(crate) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Route
     })
 }
 
+/// Returns whether `path` is that of a single key.
+pub(crate) fn names_key(path: &str) -> bool {
+    let mut key_routes = ROUTES
+        .iter()
+        .filter(|route| route.path.ends_with(KEY_PLACEHOLDER));
+    key_routes.any(|route| route.key_in(path).is_some())
+}
+
 /// Returns the methods that a path takes, separated by commas.
 pub(crate) fn methods_of(path: &str) -> String {
     let routes = ROUTES.iter().filter(|route| route.key_in(path).is_some());

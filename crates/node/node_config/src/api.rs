@@ -1,7 +1,7 @@
 //! The settings of the HTTP API.
 
 use api_version::ApiVersion;
-use http_api::is_host_pattern;
+use http_port::is_host_pattern;
 use online_config::{ReadableDuration, ReadableSize};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

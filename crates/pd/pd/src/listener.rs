@@ -24,8 +24,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use futures::future::{Either, pending, ready, select};
-use http_port::{Accepted, EventLoop, Http1Limits, accept_all};
+use http_port::{Accepted, EventLoop, Guard, Http1Limits, accept_all};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
@@ -76,6 +77,7 @@ struct Dispatcher {
     /// The current backend, which can be replaced.
     backend: watch::Receiver<Option<Backend>>,
     acceptor: Option<HttpAcceptor>,
+    guard: Arc<Guard<Body>>,
     gate: Gate,
     timer: Timer,
     undecided: ConnectionSlots,
@@ -109,6 +111,7 @@ pub(crate) fn serve(
     listeners: Vec<TcpListener>,
     backend: watch::Receiver<Option<Backend>>,
     acceptor: Option<HttpAcceptor>,
+    guard: Guard<Body>,
     gate: Gate,
     runtime: &Runtime,
     ends: Ends,
@@ -122,6 +125,7 @@ pub(crate) fn serve(
     let dispatcher = Arc::new(Dispatcher {
         backend,
         acceptor,
+        guard: Arc::new(guard),
         gate,
         timer: runtime.timer.clone(),
         undecided: ConnectionSlots::new(UNDECIDED_MAX),
@@ -277,6 +281,7 @@ impl Dispatcher {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let backend = self.backend.clone();
+        let guard = Arc::clone(&self.guard);
         let gate = self.gate.clone();
 
         let service = service_fn(move |mut request: Request<Incoming>| {
@@ -304,7 +309,7 @@ impl Dispatcher {
         });
         self.http.occupy(move |slot| async move {
             let _slot = slot;
-            if let Err(error) = HTTP_LIMITS.serve(stream, service, pending()).await {
+            if let Err(error) = HTTP_LIMITS.serve(stream, &guard, service, pending()).await {
                 tracing::debug!(%error, "HTTP connection ended");
             }
         });

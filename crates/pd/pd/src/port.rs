@@ -1,7 +1,7 @@
 //! PD's port. It stays open while its backend changes between the local PD leader and a proxy to
 //! another member.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::config::split_url;
 use crate::listener::{self, Ends, SharedGrpc};
-use crate::{Error, PdConfig, Result};
+use crate::{Error, PdConfig, Result, http};
 
 /// The grace period for open calls to finish.
 const GRACE: Duration = Duration::from_secs(1);
@@ -85,12 +85,17 @@ struct Open {
 impl Port {
     /// Binds the configured addresses. Connections wait until the port has a backend.
     pub fn open(config: &PdConfig, runtime: &Runtime) -> Result<Port> {
-        let (listeners, bound) = listen(config)?;
+        let Listening {
+            listeners,
+            sockets,
+            bound,
+        } = listen(config)?;
         let acceptor = config.security.http_acceptor(
             runtime,
             ClientCertificate::Required,
             HttpVersions::TwoAndOne,
         );
+        let guard = http::guard(config, &sockets);
         let gate = Gate::of(&config.security);
         let (backend, seen) = watch::channel(None);
         let (accepting, until_closed) = shutdown_pair();
@@ -99,7 +104,7 @@ impl Port {
             accepting: until_closed,
             connections: until_ended,
         };
-        let event_loop = listener::serve(listeners, seen, acceptor, gate, runtime, ends)?;
+        let event_loop = listener::serve(listeners, seen, acceptor, guard, gate, runtime, ends)?;
         Ok(Port {
             client_urls: advertised(config, &bound),
             backend,
@@ -160,16 +165,28 @@ pub(crate) async fn ends_within(
 /// A bound address.
 type HostPort = (String, u16);
 
-/// Binds every configured address. The result has the ports that were picked for port 0.
-fn listen(config: &PdConfig) -> Result<(Vec<TcpListener>, Vec<HostPort>)> {
-    let (mut listeners, mut bound) = (Vec::new(), Vec::new());
+/// The result of [`listen`], with an entry for each configured address in every list.
+#[derive(Default)]
+struct Listening {
+    listeners: Vec<TcpListener>,
+    sockets: Vec<SocketAddr>,
+    /// The hosts as configured, with the ports that were picked for port 0.
+    bound: Vec<HostPort>,
+}
+
+/// Binds every configured address.
+fn listen(config: &PdConfig) -> Result<Listening> {
+    let mut listening = Listening::default();
+
     for url in &config.client_urls {
         let (host, port) = split_url(url).map_err(Error::Config)?;
         let (listener, address) = listener::listen(&format!("{host}:{port}"))?;
-        listeners.push(listener);
-        bound.push((host.to_owned(), address.port()));
+
+        listening.listeners.push(listener);
+        listening.sockets.push(address);
+        listening.bound.push((host.to_owned(), address.port()));
     }
-    Ok((listeners, bound))
+    Ok(listening)
 }
 
 /// Returns the URLs advertised to clients.

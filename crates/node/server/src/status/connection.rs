@@ -13,8 +13,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Extension;
-use http_port::{Accepted, Http1Limits, accept_all};
+use http_port::{Accepted, Guard, Http1Limits, accept_all};
 use hyper_util::service::TowerToHyperService;
 use runtime::{Shutdown, Timer};
 use security::{Gate, HttpAcceptor, IncomingLink, Peer, begins_link, identity_of};
@@ -38,6 +39,7 @@ const LIMITS: Http1Limits = Http1Limits {
 pub(super) struct Connections {
     pub(super) router: Router,
     pub(super) acceptor: Option<HttpAcceptor>,
+    pub(super) guard: Guard<Body>,
     pub(super) gate: Gate,
     pub(super) node: Arc<NodeState>,
     pub(super) timer: Timer,
@@ -67,7 +69,7 @@ impl Connections {
         let service_for =
             |router: Router, peer: Peer| TowerToHyperService::new(router.layer(Extension(peer)));
 
-        // Without TLS every client that reaches the address is trusted.
+        // Without TLS every program that reaches the address is trusted.
         let Some(acceptor) = &self.acceptor else {
             let mut first_byte = [0];
             self.within_head_timeout(stream.peek(&mut first_byte))
@@ -77,7 +79,7 @@ impl Connections {
             }
 
             let service = service_for(self.router.clone(), Peer::Known);
-            return LIMITS.serve(stream, service, pending()).await;
+            return LIMITS.serve(stream, &self.guard, service, pending()).await;
         };
 
         let mut accepted = acceptor.accept(stream).await?;
@@ -90,7 +92,9 @@ impl Connections {
             self.router.clone().layer(Extension(identity)),
             accepted.peer,
         );
-        LIMITS.serve(accepted.stream, service, pending()).await
+        LIMITS
+            .serve(accepted.stream, &self.guard, service, pending())
+            .await
     }
 
     async fn within_head_timeout<T>(

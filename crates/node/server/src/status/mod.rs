@@ -30,7 +30,7 @@ use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use http_port::EventLoop;
+use http_port::{EventLoop, HostRule};
 use node_config::ConfigController;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
 use security::{Gate, HttpAcceptor};
@@ -98,6 +98,11 @@ impl StatusServer {
             EventLoop::start("status-server", runtime, &stopped).map_err(Error::Thread)?;
         let listener = event_loop.register(listener).map_err(Error::Thread)?;
 
+        let host_rule = match options.acceptor {
+            Some(_) => HostRule::AnyName,
+            None => plain_text_host_rule(options.node.config(), addr),
+        };
+
         let shared = Shared {
             body_bytes_max: watch_body_limit(options.node.config()),
             node: options.node.clone(),
@@ -107,6 +112,7 @@ impl StatusServer {
         let connections = connection::Connections {
             router: routes::router(shared, &options.gate),
             acceptor: options.acceptor,
+            guard: routes::guard(host_rule),
             gate: options.gate,
             node: options.node,
             timer: runtime.timer.clone(),
@@ -132,6 +138,18 @@ impl StatusServer {
         self.stop.trigger();
         let _ = self.thread.await;
     }
+}
+
+/// Returns the host names under which browsers may use the server that is bound to `listening`.
+fn plain_text_host_rule(controller: &ConfigController, listening: SocketAddr) -> HostRule {
+    let config = controller.config();
+    let own_addresses = [
+        config.server.status_addr.as_str(),
+        config.server.advertised_status(),
+        config.server.advertised(),
+    ];
+
+    HostRule::for_browsers(own_addresses, &[listening])
 }
 
 /// Returns the limit on request bodies, which follows online changes.

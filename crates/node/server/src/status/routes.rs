@@ -4,11 +4,13 @@ use std::sync::atomic::Ordering;
 
 use access::{HttpRule, Need};
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get, post, put};
+use http_port::{Exposure, Guard, HostRule};
 use security::{Gate, Identity, Peer};
 
 use super::node_state::NodeState;
@@ -77,6 +79,31 @@ const ROUTES: &[StatusRoute] = &[
 /// Returns every path with its rule.
 pub(crate) fn rules() -> impl Iterator<Item = (&'static str, Rule)> {
     ROUTES.iter().map(|entry| (entry.path, entry.rule))
+}
+
+/// Returns the guard of the port.
+pub(super) fn guard(host_rule: HostRule) -> Guard<Body> {
+    Guard {
+        host_rule,
+        exposure_of,
+        has_entity_tag: |_| false,
+        respond: |rejection| error_response(rejection.status(), rejection.to_string()),
+    }
+}
+
+/// Derives from the rule of a path how far it is open to browsers.
+fn exposure_of(path: &str) -> Exposure {
+    let is_route_of_path = |entry: &&StatusRoute| match entry.path.split_once('{') {
+        Some((before_parameter, _)) => path.starts_with(before_parameter),
+        None => path == entry.path,
+    };
+
+    match ROUTES.iter().find(is_route_of_path).map(|entry| entry.rule) {
+        // The path needs no certificate.
+        Some(None) => Exposure::Report,
+        Some(Some(rule)) if rule.read == Need::ADMIN => Exposure::Action,
+        Some(Some(_)) | None => Exposure::Private,
+    }
 }
 
 pub(super) fn router(shared: Shared, gate: &Gate) -> Router {

@@ -2,7 +2,7 @@
 //! [`state`](pd_core::state), and writes go through the same plans as gRPC.
 //!
 //! An error is a JSON string with upstream PD's status code. The duration and size of a request
-//! are bounded; the port authenticates connections and checks roles.
+//! are bounded; the port authenticates connections, keeps web pages out, and checks roles.
 
 mod admin;
 mod cluster;
@@ -11,6 +11,7 @@ mod dashboard;
 mod evictions;
 mod format;
 mod gc;
+mod guard;
 mod heat_map;
 mod hotspot;
 mod keyspaces;
@@ -44,6 +45,7 @@ use pd_core::state::PdState;
 use pd_etcd::EtcdState;
 use serde::Serialize;
 
+pub(crate) use guard::guard;
 pub use roles::http_rules;
 pub(crate) use roles::rejection;
 pub use routes::{HttpRoute, ROUTES};

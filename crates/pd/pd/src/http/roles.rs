@@ -27,17 +27,23 @@ pub fn http_rules() -> impl Iterator<Item = (&'static str, HttpRule)> {
     routes.chain(MEMBER_ROUTES.iter().copied())
 }
 
-/// Returns the response that rejects a request, unless `caller` may send it.
-pub(crate) fn rejection(caller: &mut Caller, method: &str, path: &str) -> Option<Response> {
-    // Whichever of these the router picks, its rule holds.
-    let matching = Vec::from_iter(http_rules().filter(|(pattern, _)| matches(pattern, path)));
-    let mut needs = Vec::from_iter(matching.iter().map(|(_, rule)| rule.need(method)));
+/// Returns all that a request needs. Whichever matching route the router picks, its rule holds.
+pub(super) fn needs_of(method: &str, path: &str) -> Vec<Need> {
+    let matching = http_rules().filter(|(pattern, _)| matches(pattern, path));
+
+    let mut needs = Vec::from_iter(matching.map(|(_, rule)| rule.need(method)));
     if needs.is_empty() {
         needs.push(Need::ADMIN);
     }
+    needs
+}
+
+/// Returns the response that rejects a request, unless `caller` may send it.
+pub(crate) fn rejection(caller: &mut Caller, method: &str, path: &str) -> Option<Response> {
+    let needs = needs_of(method, path);
 
     // The path of a read may have a key in it. That of a change says what has changed.
-    let shown = match matching.first() {
+    let shown = match http_rules().find(|(pattern, _)| matches(pattern, path)) {
         Some((pattern, _)) if method == "GET" => pattern,
         _ => path,
     };

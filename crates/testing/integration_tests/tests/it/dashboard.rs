@@ -21,10 +21,9 @@ const OVERVIEW: &str = "/dashboard/overview.json";
 /// Becomes an element if the page takes it for markup.
 const MARKUP_KEY: &str = "<img src=x onerror=document.title=1>";
 /// Prints the DOM after 1 s of virtual time, which stands still while a request is in flight.
-const CHROMIUM_FLAGS: &str = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run \
-                              --disable-background-networking --disable-component-update \
-                              --disable-sync --enable-logging=stderr --virtual-time-budget=1000 \
-                              --dump-dom";
+pub(crate) const CHROMIUM_FLAGS: &str = "--headless --no-sandbox --disable-gpu --disable-quic \
+    --no-first-run --disable-background-networking --disable-component-update --disable-sync \
+    --enable-logging=stderr --virtual-time-budget=1000 --dump-dom";
 
 /// Polls the overview until `holds` is true for it.
 async fn overview_when(pd: SocketAddr, holds: impl Fn(&Value) -> bool) -> Value {
