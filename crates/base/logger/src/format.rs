@@ -7,6 +7,7 @@ use crate::{
     config::Format,
     fields::{FieldValue, Fields},
     timestamp::Timestamp,
+    user_text::{is_layout_control, printable},
 };
 
 /// The content of a line.
@@ -65,7 +66,7 @@ fn text_line(record: &Record<'_>) -> String {
 /// JSON strings.
 fn push_quoted(out: &mut String, text: &str) {
     let is_special = |c: char| c <= ' ' || matches!(c, '"' | '=' | '[' | ']');
-    if text.contains(is_special) {
+    if text.contains(is_special) || text.contains(is_layout_control) {
         push_json_string(out, text);
     } else {
         out.push_str(text);
@@ -100,8 +101,9 @@ fn json_line(record: &Record<'_>) -> String {
 }
 
 fn push_json_string(out: &mut String, text: &str) {
-    // A string always has a JSON form.
-    out.push_str(&serde_json::Value::from(text).to_string());
+    // JSON itself escapes only the controls below U+0020.
+    let json = serde_json::Value::from(text).to_string();
+    out.push_str(&printable(&json));
 }
 
 #[cfg(test)]
@@ -161,6 +163,8 @@ mod tests {
     #[test_case("a\"b\\", "\"a\\\"b\\\\\""; "quote")]
     #[test_case("a\tb", "\"a\\tb\""; "tab")]
     #[test_case("a\u{0}b", "\"a\\u0000b\""; "control")]
+    #[test_case("a\u{9b}2J", "\"a\\u009b2J\""; "C1 escape sequence")]
+    #[test_case("a\u{202e}b", "\"a\\u202eb\""; "bidi override")]
     fn quoting(raw: &str, expected: &str) {
         let mut out = String::new();
         push_quoted(&mut out, raw);
