@@ -7,8 +7,9 @@ use node_config::sys;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets, register_histogram,
-    register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
+    Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets,
+    register_histogram, register_int_counter, register_int_counter_vec, register_int_gauge,
+    register_int_gauge_vec,
 };
 
 /// Space of the store: `capacity`, `available` and `used`.
@@ -64,6 +65,30 @@ pub(crate) static SAFE_TS_GAP: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_resolved_ts_min_safe_ts_gap_millis",
         "How far the lowest safe timestamp of the store's replicas is behind PD's timestamp"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+pub(crate) static SCRUB_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
+    register_int_counter!(
+        "tikv_scrub_errors_total",
+        "Files and regions that the scrub has failed to read"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+pub(crate) static SCRUB_FINISHED_AT: LazyLock<IntGauge> = LazyLock::new(|| {
+    register_int_gauge!(
+        "tikv_scrub_last_pass_timestamp_seconds",
+        "When the scrub has last finished a pass, or 0 if it has not since the start"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+pub(crate) static SCRUB_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
+    register_int_counter!(
+        "tikv_scrub_read_bytes_total",
+        "Bytes of keys and values that the scrub has read"
     )
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
@@ -129,6 +154,9 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*APPEND_SECONDS,
         &*HEARTBEAT_TICK,
         &*SAFE_TS_GAP,
+        &*SCRUB_ERRORS,
+        &*SCRUB_FINISHED_AT,
+        &*SCRUB_BYTES,
         &*CPU_CORES,
     ]
 }

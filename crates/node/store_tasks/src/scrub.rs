@@ -17,6 +17,7 @@ use kvproto::raft_serverpb::PeerState;
 use runtime::Runtime;
 
 use crate::context::StoreContext;
+use crate::metrics;
 use crate::shutdown::ShutdownPhase;
 
 /// The first pass leaves the disk to the recovery after a start for this long.
@@ -83,6 +84,7 @@ impl<E: KvEngine> Scrub<E> {
 
         for file in LiveFile::all_of(engine)? {
             if let Err(error) = file.reopen(engine) {
+                metrics::SCRUB_ERRORS.inc();
                 tracing::warn!(%error, "scrub cannot open a file");
             }
             self.pause_after(METADATA_BYTES).await;
@@ -117,11 +119,14 @@ impl<E: KvEngine> Scrub<E> {
                 Ok(region_bytes) => bytes += region_bytes,
                 Err(error) => {
                     unreadable_regions += 1;
+                    metrics::SCRUB_ERRORS.inc();
                     tracing::warn!(region_id = region.get_id(), %error, "scrub cannot read a region");
                 }
             }
         }
 
+        let unix_seconds = self.runtime.clock.unix_millis() / 1000;
+        metrics::SCRUB_FINISHED_AT.set(unix_seconds.cast_signed());
         tracing::info!(bytes, unreadable_regions, "scrub finished");
     }
 
@@ -137,6 +142,7 @@ impl<E: KvEngine> Scrub<E> {
             while !rest.is_empty() {
                 let bytes = self.read_step(cf, &mut rest)?;
                 region_bytes += bytes;
+                metrics::SCRUB_BYTES.inc_by(bytes);
 
                 self.pause_after(bytes).await;
             }
@@ -205,6 +211,7 @@ mod tests {
         let bytes = stepper.block_on(async move { scrub.read_region(&Region::default()).await });
 
         assert_eq!(bytes.unwrap(), 30 * ENTRY_BYTES as u64);
+        assert!(metrics::SCRUB_BYTES.get() >= 30 * ENTRY_BYTES as u64);
         assert_eq!(clock.now() - began, Duration::from_secs(30));
     }
 }

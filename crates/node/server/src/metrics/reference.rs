@@ -241,6 +241,13 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::Tikv,
     ),
     ("tikv_scheduler_writing_bytes", "bytes", Upstream::Tikv),
+    ("tikv_scrub_errors_total", "errors", Upstream::None),
+    (
+        "tikv_scrub_last_pass_timestamp_seconds",
+        "seconds",
+        Upstream::None,
+    ),
+    ("tikv_scrub_read_bytes_total", "bytes", Upstream::None),
     ("tikv_server_cpu_cores_quota", "cores", Upstream::Tikv),
     (
         "tikv_server_grpc_req_batch_size",
