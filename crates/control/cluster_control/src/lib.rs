@@ -31,7 +31,9 @@ pub use discard::DISCARD;
 pub use keyspaces::{
     CREATE_KEYSPACE, KEYSPACES_WITH_DATA, KeyspaceCreation, KeyspaceDefinition, keyspaces_with_data,
 };
-pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest};
+pub use probe::{
+    CorruptRegion, Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest,
+};
 pub use recovery::{Replica, Replicas, Step, WireRegion};
 pub use rpc::{Error, Result};
 pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};

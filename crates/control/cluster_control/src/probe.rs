@@ -54,6 +54,9 @@ pub struct Probe {
     pub replicas: u64,
     /// The number of replicas that are corrupt and wait to be replaced.
     pub quarantined: u64,
+    /// The regions whose replicas on the store overlap a corrupt SST.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub corrupt_regions: Vec<CorruptRegion>,
     /// The regions that the store leads.
     pub groups: Vec<RegionGroup>,
     /// The [`id_digest`] of these regions.
@@ -64,6 +67,16 @@ pub struct Probe {
     pub traffic: Traffic,
     /// The longest lock waits, if they were requested.
     pub lock_waits: Vec<LockWait>,
+}
+
+/// A region whose replica on the probed store overlaps a corrupt SST.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct CorruptRegion {
+    /// The id of the region.
+    pub id: u64,
+    /// The stores with a replica of it, including the probed one.
+    pub stores: Vec<u64>,
 }
 
 /// Regions with the same placement and the same unhealthy replicas. All lists hold store ids.

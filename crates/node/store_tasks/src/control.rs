@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use api_version::KvFormat;
 use cluster_control::{
-    LockWait, Probe, ProbeRequest, RegionGroup, Replica, Replicas, Request, Response, Step,
-    WireRegion, id_digest,
+    CorruptRegion, LockWait, Probe, ProbeRequest, RegionGroup, Replica, Replicas, Request,
+    Response, Step, WireRegion, id_digest,
 };
 use data_dir::ClusterFile;
 use engine_traits::KvEngine;
@@ -98,6 +98,22 @@ impl<E: KvEngine> Control<E> {
         })
     }
 
+    /// PD compares these lists to find the regions that have no intact replica.
+    fn corrupt_regions(&self) -> Vec<CorruptRegion> {
+        let describe = |id| {
+            let region = self.regions.region(id)?;
+            let stores = region.get_peers().iter().map(|peer| peer.get_store_id());
+
+            Some(CorruptRegion {
+                id,
+                stores: stores.collect(),
+            })
+        };
+
+        let region_ids = self.regions.meta().regions_with_corrupt_files();
+        region_ids.into_iter().filter_map(describe).collect()
+    }
+
     async fn probe(&self, request: ProbeRequest) -> Probe {
         if let Some((file, floors)) = self.cluster_file.as_ref().zip(request.floors) {
             file.follow_pd(floors, &self.runtime).await;
@@ -117,6 +133,7 @@ impl<E: KvEngine> Control<E> {
             available: stats.get_available(),
             replicas: self.regions.region_count() as u64,
             quarantined: meta.corrupt_replica_count() as u64,
+            corrupt_regions: self.corrupt_regions(),
             groups: groups
                 .into_iter()
                 .map(|(group, count)| RegionGroup { count, ..group })

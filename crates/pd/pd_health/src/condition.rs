@@ -71,6 +71,7 @@ conditions! {
     NO_STORE, "no_store", Down, "No server has joined the cluster.";
     REGION_UNAVAILABLE, "region_unavailable", Down, "Regions have no leader.";
     MERGE_STUCK, "merge_stuck", Down, "A merge stays prepared, and its source serves nothing.";
+    DATA_CORRUPT, "data_corrupt", Down, "Regions have a corrupt SST and no intact replica.";
     REGION_AT_RISK, "region_at_risk", AtRisk, "Regions lose their quorum if one server fails.";
     PD_AT_RISK, "pd_at_risk", AtRisk, "PD loses its quorum if one server fails.";
     RECOVERY, "unsafe_recovery", AtRisk, "An unsafe recovery is running.";

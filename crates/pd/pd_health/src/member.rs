@@ -20,6 +20,10 @@ pub struct MemberHealth {
     pub other_cluster: Option<u64>,
     /// When the member's TLS certificate expires, in seconds since the Unix epoch.
     pub certificate_expires_at: Option<u64>,
+    /// Whether the member serves plain text beyond loopback.
+    pub is_insecure: bool,
+    /// Whether the member is a `pd-server` that does not encrypt its files.
+    pub is_plain: bool,
 }
 
 impl MemberHealth {
@@ -33,6 +37,8 @@ impl MemberHealth {
             clock_ahead_ms: 0,
             other_cluster: None,
             certificate_expires_at: None,
+            is_insecure: false,
+            is_plain: false,
         }
     }
 

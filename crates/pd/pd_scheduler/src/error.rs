@@ -38,7 +38,7 @@ pub struct CorruptDocument {
 impl CorruptDocument {
     /// Returns what an operator must do.
     pub fn remedy(&self) -> String {
-        let key = &self.key;
+        let key = logger::shell_operand(&self.key);
         format!("store valid JSON under the key, or discard the document: etcdctl del {key}")
     }
 }

@@ -155,6 +155,11 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
              corrupt`.",
             "operate/failures.md#a-replica-is-corrupt",
         ),
+        Condition::DATA_CORRUPT => (
+            "Check the disks of the servers that `tikv-ctl status` names, and restore a backup \
+             into a new cluster.",
+            "operate/failures.md#an-sst-is-corrupt",
+        ),
         Condition::REPLICA_STUCK => (
             "Check the log and the disk of the server that `tikv-ctl status` names.",
             "operate/failures.md#a-replica-or-a-merge-is-stuck",

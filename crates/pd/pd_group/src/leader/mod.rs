@@ -331,7 +331,7 @@ pub(crate) fn conflict(members: &[Record], candidate: &Record) -> Option<String>
         let name = other.get_name();
         let remedy = match MemberHost::of(other) {
             Some(host) => format!("tikv-ctl decommission --destroyed {}", host.store_id),
-            None => format!("tikv-ctl members remove {name}"),
+            None => format!("tikv-ctl members remove {}", logger::shell_operand(name)),
         };
         let (problem, choice) = match urls(candidate).iter().find(|url| urls(other).contains(url)) {
             Some(url) => (

@@ -4,6 +4,7 @@
 //! stopping and has disk space. The cluster is healthy only if every quorum survives the loss of
 //! any one server.
 
+mod corruption;
 mod feeds;
 mod operations;
 mod stalls;
@@ -13,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_control::RegionGroup;
 use cluster_control::settings::settings_of;
 use kvproto::metapb::StoreState;
+use logger::{printable, shell_operand};
 use pd_scheduler::schedulers::SLOW_SCORE;
 use serde::Serialize;
 
@@ -30,7 +32,7 @@ const LOCATION_KEYS: [&str; 6] = ["region", "dc", "zone", "az", "rack", "host"];
 /// With fewer zones, some zone always holds a quorum.
 const ZONES_MIN: usize = 3;
 
-/// The result of a health check.
+/// The result of a health check. Its texts have no control characters, whatever names they quote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Report {
@@ -46,7 +48,7 @@ pub struct Report {
     pub problems: Vec<String>,
     /// Limits and activities that do not affect the verdict.
     pub notes: Vec<String>,
-    /// The recommended next steps. Commands in them start with `tikv-ctl`.
+    /// The recommended next steps. Each has at most one command, with its arguments quoted.
     pub next: Vec<String>,
     /// The number of affected stores, members or regions, by [`Condition::name`].
     pub conditions: BTreeMap<&'static str, u64>,
@@ -96,6 +98,7 @@ pub fn evaluate(survey: &Survey) -> Report {
         .values()
         .for_each(|it| check_store(survey, it, &mut found));
     check_replicas(survey, &mut found);
+    corruption::check(survey, &mut found);
     stalls::check(survey, &mut found);
     feeds::check(survey, &mut found);
     check_rules(survey, &mut found);
@@ -113,6 +116,7 @@ pub fn evaluate(survey: &Survey) -> Report {
     }
     let stores = survey.stores.iter();
     let unreachable = stores.filter(|(_, it)| matches!(it.reach, Reach::Unreachable));
+    let escape = |text: &String| printable(text).into_owned();
     Report {
         verdict: found
             .problems
@@ -127,9 +131,13 @@ pub fn evaluate(survey: &Survey) -> Report {
             .map(|it| it.count)
             .sum(),
         problem_conditions: Vec::from_iter(found.problems.iter().map(|(condition, ..)| *condition)),
-        problems: found.problems.into_iter().map(|(.., text)| text).collect(),
-        notes: found.notes,
-        next: found.next,
+        problems: found
+            .problems
+            .iter()
+            .map(|(.., text)| escape(text))
+            .collect(),
+        notes: found.notes.iter().map(escape).collect(),
+        next: found.next.iter().map(escape).collect(),
         conditions,
         unreachable_stores: unreachable.map(|(id, _)| *id).collect(),
     }
@@ -339,7 +347,7 @@ fn check_members(survey: &Survey, found: &mut Findings) {
         found.problem(Condition::MEMBER_UNHEALTHY, 1, text);
         let has_dead_host = member.store_id().is_some_and(|id| !survey.responds(id));
         if !member.is_reachable && !has_dead_host {
-            let name = member.member.get_name();
+            let name = shell_operand(member.member.get_name());
             found.advise(format!(
                 "restart the PD member; if it is permanently lost: tikv-ctl members remove {name}"
             ));
@@ -396,9 +404,6 @@ fn check_store(survey: &Survey, store: &StoreHealth, found: &mut Findings) {
             "move its leaders away while you check the disk: tikv-ctl drain {id}"
         ));
     }
-    let corrupt = store.probe().map_or(0, |it| it.quarantined);
-    let text = format!("{name} has a corrupt replica of {}", regions(corrupt));
-    found.problem(Condition::REPLICA_CORRUPT, corrupt, text);
 }
 
 fn check_replicas(survey: &Survey, found: &mut Findings) {

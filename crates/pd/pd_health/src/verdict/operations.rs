@@ -22,6 +22,7 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     check_certificates(survey, found);
     check_barriers(survey, found);
     check_documents(survey, found);
+    note_insecure_servers(survey, found);
     note_unfinished_work(survey, found);
     note_encryption(survey, found);
     note_link_fallbacks(survey, found);
@@ -88,13 +89,40 @@ fn check_barriers(survey: &Survey, found: &mut Findings) {
 
         if barrier.never_expires || barrier.delay > GC_DELAY_MAX {
             found.problem(Condition::GC_BLOCKED, 1, text);
+
+            let operand = logger::shell_operand(service_id);
             found.advise(format!(
-                "if no backup or change feed needs the barrier: pd-ctl service-gc-safepoint delete {service_id:?}"
+                "if no backup or change feed needs the barrier: pd-ctl service-gc-safepoint delete {operand}"
             ));
         } else {
             found.notes.push(text);
         }
     }
+}
+
+/// The operator has chosen this, so it does not change the verdict.
+fn note_insecure_servers(survey: &Survey, found: &mut Findings) {
+    let stores = survey
+        .stores
+        .values()
+        .filter(|store| store.is_live() && StoreWarnings::of(&store.stats).is_insecure)
+        .map(|store| store.name());
+
+    // The store of an embedded member reports for the whole server.
+    let members = survey
+        .members
+        .iter()
+        .filter(|member| member.is_insecure && member.store_id().is_none())
+        .map(member_name);
+
+    let servers = match Vec::from_iter(stores.chain(members)).as_slice() {
+        [] => return,
+        [only] => only.clone(),
+        several => format!("{} servers", several.len()),
+    };
+    found.note(format!(
+        "insecure: without TLS, every program that reaches {servers} can read and change all data"
+    ));
 }
 
 fn note_unfinished_work(survey: &Survey, found: &mut Findings) {
@@ -123,6 +151,16 @@ fn note_encryption(survey: &Survey, found: &mut Findings) {
         (store.name(), status.unwrap_or_default())
     }));
     let is_enabled_anywhere = statuses.iter().any(|(_, status)| status.is_enabled);
+
+    for member in &survey.members {
+        if is_enabled_anywhere && member.is_plain {
+            found.note(format!(
+                "{} does not encrypt its data, unlike the stores, until it restarts with \
+                 [security.encryption]",
+                member_name(member)
+            ));
+        }
+    }
 
     for (name, status) in statuses {
         if is_enabled_anywhere && !status.is_enabled {

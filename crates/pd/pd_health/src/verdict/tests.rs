@@ -1,8 +1,8 @@
 //! Each condition arises from its cause, and only a cluster that can lose any server is healthy.
 
-use cluster_control::Probe;
 use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
 use cluster_control::store_warnings::StoreWarnings;
+use cluster_control::{CorruptRegion, Probe};
 use kvproto::metapb::{Store, StoreLabel};
 use kvproto::pdpb::Member;
 use test_case::test_case;
@@ -85,6 +85,20 @@ fn hold_gc(survey: &mut Survey, hours: u64) {
     });
 }
 
+/// Gives each store in turn a corrupt SST in the region with the next id.
+fn corrupt_ssts(survey: &mut Survey, region_ids: &[u64]) {
+    let stores = Vec::from_iter(survey.stores.keys().copied());
+
+    for (&store_id, &id) in stores.iter().zip(region_ids) {
+        let probe = probe(survey, store_id);
+        probe.quarantined = 1;
+        probe.corrupt_regions = vec![CorruptRegion {
+            id,
+            stores: stores.clone(),
+        }];
+    }
+}
+
 fn stall_replica(survey: &mut Survey) {
     let mut warnings = StoreWarnings::default();
     warnings.stuck_replicas.insert(7);
@@ -130,6 +144,9 @@ fn set_ttl(survey: &mut Survey) {
 #[test_case(3, |survey| hold_gc(survey, 25) => "healthy"; "the barrier of a daily backup")]
 #[test_case(3, |survey| hold_gc(survey, 49) => "degraded gc_blocked"; "an old barrier")]
 #[test_case(3, |it| probe(it, 1).quarantined = 1 => "degraded replica_corrupt"; "corruption")]
+#[test_case(3, |survey| corrupt_ssts(survey, &[7, 7, 8]) => "degraded replica_corrupt"; "each region has an intact replica")]
+#[test_case(3, |survey| corrupt_ssts(survey, &[7, 7, 7]) => "down data_corrupt replica_corrupt"; "all replicas are corrupt")]
+#[test_case(1, |survey| corrupt_ssts(survey, &[7]) => "down data_corrupt pd_at_risk region_at_risk replica_corrupt replica_missing"; "the only replica is corrupt")]
 #[test_case(3, |it| store(it, 1).stats.set_slow_score(100) => "degraded slow_store"; "a slow disk")]
 #[test_case(3, |it| store(it, 1).reach = Reach::Probed(Box::default(), -20_000) => "degraded clock_skew"; "a slow clock")]
 #[test_case(3, |it| it.tso_ahead_ms = 90_000 => "degraded clock_skew"; "timestamps are ahead")]
@@ -169,6 +186,62 @@ fn a_lost_quorum_is_not_reported_as_a_risk_and_waiting_is_not_advised() {
     assert_eq!(report.problems, problems);
     let next = ["restart the unreachable servers; if their data is lost: tikv-ctl recover"];
     assert_eq!(report.next, next);
+}
+
+#[test_case(1, "restore a backup"; "without an intact replica")]
+#[test_case(3, "disk of server 1"; "with one")]
+fn corrupt_sst_has_a_next_step(stores: u64, step: &str) {
+    let mut survey = cluster(stores);
+    corrupt_ssts(&mut survey, &[7]);
+
+    let next = evaluate(&survey).next.join("\n");
+    assert!(next.contains(step), "{next}");
+}
+
+#[test_case("x$(echo A)`echo B`", "'x$(echo A)`echo B`'"; "substitutions")]
+#[test_case("--help", "-- --help"; "option")]
+#[test_case("a\nnext: b", "$'a\\012next: b'"; "line break")]
+fn suggested_command_gets_a_name_as_one_argument(name: &str, argument: &str) {
+    let mut survey = cluster(3);
+    hold_gc(&mut survey, 49);
+    survey.leftovers.barriers[0].service_id = name.to_owned();
+    survey.members[0].member.set_name(name.to_owned());
+    survey.members[0].is_reachable = false;
+
+    let report = evaluate(&survey);
+
+    for command in ["service-gc-safepoint delete", "members remove"] {
+        let end = format!("{command} {argument}");
+        assert!(
+            report.next.iter().any(|step| step.ends_with(&end)),
+            "{report:?}"
+        );
+    }
+    assert!(!report.problems.concat().contains('\n'), "{report:?}");
+}
+
+#[test]
+fn insecure_servers_are_noted_and_stay_healthy() {
+    let mut survey = cluster(3);
+    let warnings = StoreWarnings {
+        is_insecure: true,
+        ..StoreWarnings::default()
+    };
+    warnings.attach(&mut store(&mut survey, 1).stats);
+
+    let notes = evaluate(&survey).notes.join("\n");
+    assert!(notes.contains("reaches server 1 at s1:1"), "{notes}");
+
+    let mut separate = MemberHealth::new(Member::default());
+    separate.is_insecure = true;
+    survey.members.push(separate);
+
+    let report = evaluate(&survey);
+    assert!(
+        report.notes.concat().contains("reaches 2 servers"),
+        "{report:?}"
+    );
+    assert_eq!(report.verdict, Verdict::Healthy);
 }
 
 #[test]

@@ -95,9 +95,10 @@ impl Importer<'_> {
             && !has_own_gc(keyspace)
         {
             let name = keyspace.get_name();
+            let operand = logger::shell_operand(name);
             let reason = format!(
                 "keyspace {name} has safe points of its own, which need a mark here: run pd-ctl \
-                 keyspace update-config {name} --update gc_management_type=keyspace_level; the \
+                 keyspace update-config --update gc_management_type=keyspace_level {operand}; the \
                  cluster's GC then leaves it to a collector of its own"
             );
 

@@ -1,5 +1,7 @@
 //! The corrupt SSTs of a store, and the replicas that they affect.
 
+use std::collections::BTreeSet;
+
 use engine_traits::{Cf, CorruptFile};
 use txn_types::KeyRange;
 
@@ -45,6 +47,16 @@ impl StoreMeta {
     /// Returns the regions whose replicas on this store may have data in `file`.
     pub(crate) fn regions_affected_by(&self, file: &CorruptFile) -> Vec<u64> {
         affected_range(file).map_or_else(Vec::new, |range| self.overlapping(NO_REGION, &range))
+    }
+
+    /// Returns the regions whose replicas on this store may have data in a corrupt SST.
+    pub fn regions_with_corrupt_files(&self) -> BTreeSet<u64> {
+        let files = self.corrupt_files();
+
+        files
+            .iter()
+            .flat_map(|file| self.regions_affected_by(file))
+            .collect()
     }
 
     /// Returns whether a replica of `range` would depend on a corrupt SST.

@@ -192,6 +192,10 @@ async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
     server.restart().await.unwrap();
     until_status_reports_corruption(&server.pd_endpoints()).await;
 
+    let status = text(&ctl(&server.pd_endpoints(), "status"));
+    assert!(status.starts_with("down"), "{status}");
+    assert!(status.contains("restore a backup"), "{status}");
+
     let output = ctl(&server.pd_endpoints(), "compact");
     assert!(text(&output).contains("is corrupt"), "{}", text(&output));
     let client = clients::raw(&server).await;
