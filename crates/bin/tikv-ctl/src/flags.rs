@@ -19,7 +19,7 @@ pub(crate) mod groups;
 #[path = "flags/watch.rs"]
 pub(crate) mod watch;
 
-use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -36,6 +36,9 @@ use self::data::{RawOp, TxnOp};
 ///
 /// Keys and values are text with escapes (\n, \377, \xff) unless --hex is given. Printed keys and
 /// values can be passed back as arguments.
+///
+/// The options --pd, --keyspace, --cert-dir, --cert-name, --ca-path, --cert-path and --key-path
+/// default to a variable, such as TIKV_CTL_CERT_DIR, and then to the same key in the profile.
 #[derive(Debug, Parser)]
 #[command(name = "tikv-ctl", version = program::version())]
 pub(crate) struct Flags {
@@ -76,6 +79,15 @@ pub(crate) struct Target {
     #[arg(long, value_name = "TIME", default_value = "10s", global = true)]
     pub(crate) timeout: ReadableDuration,
 
+    /// Directory that `cert` has written, for TLS with its CA and one of its client certificates
+    #[arg(long, value_name = "DIR", global = true)]
+    pub(crate) cert_dir: Option<PathBuf>,
+
+    /// Certificate in --cert-dir to connect with [default: admin, or else the only client
+    /// certificate]
+    #[arg(long, value_name = "NAME", global = true)]
+    pub(crate) cert_name: Option<String>,
+
     /// PEM file with the trusted CA certificates; enables TLS together with --cert-path and
     /// --key-path
     #[arg(long, value_name = "FILE", requires_all = ["cert_path", "key_path"], global = true)]
@@ -88,6 +100,32 @@ pub(crate) struct Target {
     /// PEM file with the private key of the client certificate
     #[arg(long, value_name = "FILE", requires_all = ["ca_path", "cert_path"], global = true)]
     pub(crate) key_path: Option<PathBuf>,
+
+    /// TOML file with the endpoints and certificates of a cluster [default: $TIKV_CTL_PROFILE, or
+    /// ~/.config/tikv-ctl/profile.toml]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with = "no_profile",
+        global = true
+    )]
+    pub(crate) profile: Option<PathBuf>,
+
+    /// Ignore the profile and the TIKV_CTL variables
+    #[arg(long, global = true)]
+    pub(crate) no_profile: bool,
+
+    #[arg(skip)]
+    pub(crate) implied: Implied,
+}
+
+/// What the variables and the profile say, and a suggested command therefore need not repeat.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Implied {
+    /// The values by the names of their flags, such as `--pd`.
+    pub(crate) values: BTreeMap<&'static str, String>,
+    /// The variable or the profile that lists the PD endpoints.
+    pub(crate) pd_source: String,
 }
 
 /// The default PD endpoint.
@@ -97,22 +135,48 @@ impl Target {
     /// Returns the command line that runs this program on the same cluster, for use in hints.
     pub(crate) fn call(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let pd = self.pd.join(",");
         let options = [
-            ("--pd", Some(pd).filter(|pd| pd != PD_DEFAULT)),
+            ("--profile", path(&self.profile)),
+            ("--pd", Some(self.pd.join(","))),
             ("--keyspace", self.keyspace.clone()),
             ("--ca-path", path(&self.ca_path)),
             ("--cert-path", path(&self.cert_path)),
             ("--key-path", path(&self.key_path)),
         ];
+
         let mut call = "tikv-ctl".to_owned();
-        for (name, value) in options {
-            if let Some(value) = value {
-                let value = shlex::try_quote(&value).unwrap_or(Cow::Borrowed(&value));
-                call = format!("{call} {name} {value}");
+        if self.no_profile {
+            call.push_str(" --no-profile");
+        }
+
+        for (flag, value) in options {
+            if let Some(value) = value
+                && self.value_without(flag) != Some(value.as_str())
+            {
+                // After a space, clap would take such a value for another flag.
+                let separator = if value.starts_with('-') { '=' } else { ' ' };
+                call += &format!(" {flag}{separator}{}", logger::shell_word(&value));
             }
         }
         call
+    }
+
+    /// Returns the value that an option has if the command line omits its flag.
+    fn value_without(&self, flag: &str) -> Option<&str> {
+        match self.implied.values.get(flag) {
+            Some(value) => Some(value.as_str()),
+            None if flag == "--pd" => Some(PD_DEFAULT),
+            None => None,
+        }
+    }
+
+    /// Returns where the user has listed the PD endpoints, for an error about them.
+    pub(crate) fn pd_source(&self) -> &str {
+        if self.implied.values.get("--pd") == Some(&self.pd.join(",")) {
+            &self.implied.pd_source
+        } else {
+            "--pd"
+        }
     }
 }
 
@@ -216,7 +280,10 @@ pub(crate) enum Command {
     /// Ctrl-C stops only the progress display.
     #[command(after_help = DECOMMISSION_EXAMPLES)]
     Decommission(DecommissionArgs),
-    /// Found a new cluster on servers that were started with --wait-for-init
+    /// Found a new cluster on empty servers
+    ///
+    /// With TLS it needs the certificate named admin, or a node's, and the new cluster enforces
+    /// roles.
     ///
     /// Exits when the cluster's PD has a leader. It changes nothing if the cluster exists. After a
     /// loss of disks, run `recover` on the remaining servers instead.

@@ -45,8 +45,9 @@ impl Cluster {
         let pd = RpcClient::connect(config, security.clone(), env.clone(), &runtime);
         let pd = pd.await.with_context(|| {
             let pd = target.pd.join(",");
-            why_no_leader(target)
-                .unwrap_or_else(|| format!("failed to reach PD at {pd}; check --pd"))
+            why_no_leader(target).unwrap_or_else(|| {
+                format!("failed to reach PD at {pd}; check {}", target.pd_source())
+            })
         })?;
         Ok(Cluster {
             pd,
