@@ -51,8 +51,9 @@ struct GcPoints {
     barrier: u64,
 }
 
+/// The cluster's PD is embedded, and so accepts a fence only with `force`.
 fn fence_path(token: u64) -> String {
-    format!("/pd/api/v1/admin/fence/{token}")
+    format!("/pd/api/v1/admin/fence/{token}?force=true")
 }
 
 impl Run<'_> {

@@ -164,6 +164,13 @@ impl Guide<'_> {
     ) -> anyhow::Result<Option<String>> {
         survivors.ensure_no_tikv_pd(target)?;
 
+        if let Some(token) = survivors.fence_with_quorum() {
+            let steps = verdict::steps_for_fence(token, target).join("; ");
+            bail!(
+                "nothing was changed: PD has a quorum, and does not serve because it is fenced; {steps}"
+            );
+        }
+
         let cluster_id = survivors.cluster_id;
         let best = survivors
             .pds
@@ -217,6 +224,12 @@ impl Guide<'_> {
                 survivors_now.leader().is_some(),
                 "{addr} rejected the recovery: {rejection}"
             );
+        }
+
+        // No store can connect to a fenced PD.
+        if let Some(token) = state.fence {
+            let steps = verdict::steps_for_fence(token, target).join("; ");
+            bail!("{addr} is the only PD member now, and is still fenced; {steps}");
         }
 
         let wait_min = match state.has_metadata {
@@ -396,7 +409,11 @@ fn describe(found: &Assessment) -> String {
     let failed: Vec<_> = found
         .failed_stores
         .iter()
-        .map(|(id, addr)| format!("{id} {addr}").trim().to_owned())
+        .map(|(id, addr)| {
+            format!("{id} {}", logger::printable(addr))
+                .trim()
+                .to_owned()
+        })
         .collect();
     let removal = if failed.is_empty() {
         "No store will be removed.".to_owned()

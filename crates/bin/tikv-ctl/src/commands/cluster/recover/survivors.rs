@@ -136,6 +136,23 @@ impl Survivors {
         witnesses.find_map(|(address, pd)| pd.has_leader.then_some(address))
     }
 
+    /// Returns the token of PD's fence, if a majority of the members runs. A fenced PD never has a
+    /// leader that serves, so that is no sign of a lost quorum.
+    pub(super) fn fence_with_quorum(&self) -> Option<u64> {
+        let fenced = self.pds.values().find(|pd| pd.fence.is_some())?;
+
+        let is_running = |url: &&String| {
+            let member = self.pds.get(addr_of(url));
+            member.is_some_and(|member| member.has_metadata)
+        };
+        let members = fenced.member_urls.len();
+        let running = fenced.member_urls.iter().filter(is_running).count();
+
+        // A single member is its own quorum, at whichever address it has responded.
+        let has_quorum = members <= 1 || running * 2 > members;
+        fenced.fence.filter(|_| has_quorum)
+    }
+
     /// Fails if the stores know TiKV's PD, and it runs. A recovered PD would be a second one.
     pub(super) fn ensure_no_tikv_pd(&self, target: &Target) -> anyhow::Result<()> {
         let status_addresses = Vec::from_iter(self.stores.keys().cloned());
@@ -267,8 +284,34 @@ fn choose_cluster(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use test_case::test_case;
 
     use super::*;
+
+    #[test_case(1, 1 => Some(7); "single member")]
+    #[test_case(2, 3 => Some(7); "majority")]
+    #[test_case(1, 3 => None; "minority")]
+    fn fenced_pd_needs_a_recovery_only_without_a_majority(
+        running: usize,
+        members: usize,
+    ) -> Option<u64> {
+        let member = PdSelf {
+            has_metadata: true,
+            fence: Some(7),
+            member_urls: (0..members)
+                .map(|number| format!("http://pd{number}:1"))
+                .collect(),
+            ..PdSelf::default()
+        };
+        let pds = (0..running).map(|number| (format!("pd{number}:1"), member.clone()));
+
+        let survivors = Survivors {
+            cluster_id: 1,
+            pds: pds.collect(),
+            stores: BTreeMap::new(),
+        };
+        survivors.fence_with_quorum()
+    }
 
     #[test]
     fn hint_of_an_earlier_version_does_not_count_as_a_scan() {
