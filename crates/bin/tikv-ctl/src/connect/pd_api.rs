@@ -239,6 +239,12 @@ impl PdApi {
         Ok(PdApi { pd })
     }
 
+    /// Like [`PdApi::connect`], but each request waits through a PD election.
+    pub(crate) fn connect_patiently(target: &Target) -> anyhow::Result<PdApi> {
+        let pd = PdEndpoints::new(target)?.patient();
+        Ok(PdApi { pd })
+    }
+
     pub(crate) fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         self.pd.read(path)
     }

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use runtime::Clock;
 use serde::Deserialize;
 
 use crate::connect::rejection::{Cause, Rejection};
@@ -21,7 +22,19 @@ const NO_LEADER: u16 = 503;
 const REASON_MAX: Duration = Duration::from_secs(4);
 
 const ELECTION_POLL: Duration = Duration::from_millis(200);
-const ELECTION_POLLS: usize = 20;
+/// How long a request is repeated while the members forward it to a leader that has failed.
+const FAILOVER_MAX: Duration = Duration::from_secs(4);
+/// How long a patient request is repeated while PD has no leader. It covers several split votes.
+const ELECTION_MAX: Duration = Duration::from_secs(30);
+
+/// What a request does while the members know no leader.
+#[derive(Clone, Copy)]
+enum WithoutLeader {
+    /// Fails with their reason, which names the missing members.
+    Fail,
+    /// Waits for the election.
+    Wait,
+}
 
 /// The PD endpoints given by `--pd`.
 pub(crate) struct PdEndpoints {
@@ -29,6 +42,9 @@ pub(crate) struct PdEndpoints {
     /// Index of the endpoint that responded last.
     last: Cell<usize>,
     names: String,
+    /// The flag, variable or profile that lists the endpoints.
+    source: String,
+    without_leader: WithoutLeader,
 }
 
 impl PdEndpoints {
@@ -50,7 +66,17 @@ impl PdEndpoints {
             servers: servers.collect::<anyhow::Result<_>>()?,
             last: Cell::new(target.pd.iter().position(is_preferred).unwrap_or(0)),
             names: target.pd.join(","),
+            source: target.pd_source().to_owned(),
+            without_leader: WithoutLeader::Fail,
         })
+    }
+
+    /// Makes the requests wait through an election, for a command that waits for its effect anyway.
+    pub(crate) fn patient(self) -> PdEndpoints {
+        PdEndpoints {
+            without_leader: WithoutLeader::Wait,
+            ..self
+        }
     }
 
     /// Sends a request. Returns the response body or PD's rejection, and fails if no leader is
@@ -60,16 +86,33 @@ impl PdEndpoints {
         request: &Request<'_>,
         path: &str,
     ) -> anyhow::Result<Result<String, Rejection>> {
-        for _ in 0..ELECTION_POLLS {
+        let clock = Clock::system();
+        let began = clock.now();
+
+        loop {
             match self.try_each(request, path) {
                 #[expect(clippy::disallowed_methods, reason = "the HTTP client blocks too")]
-                Err(error) if Cause::of(&error) == Cause::LeaderGone => {
+                Err(error) if clock.now() - began < self.patience_with(&error) => {
                     std::thread::sleep(ELECTION_POLL)
                 }
                 response => return response,
             }
         }
-        self.try_each(request, path)
+    }
+
+    /// Returns for how long a request that fails with `error` is repeated.
+    fn patience_with(&self, error: &anyhow::Error) -> Duration {
+        // Without a rejection, no member has responded at all.
+        let Some(rejection) = error.downcast_ref::<Rejection>() else {
+            return Duration::ZERO;
+        };
+
+        match (self.without_leader, rejection.cause) {
+            (_, Cause::Fenced) => Duration::ZERO,
+            (WithoutLeader::Wait, _) => ELECTION_MAX,
+            (WithoutLeader::Fail, Cause::LeaderGone) => FAILOVER_MAX,
+            (WithoutLeader::Fail, _) => Duration::ZERO,
+        }
     }
 
     fn try_each(
@@ -111,7 +154,10 @@ impl PdEndpoints {
             return Err(rejection.into_error(&context));
         }
 
-        Err(error.context(format!("failed to reach PD at {}; check --pd", self.names)))
+        Err(error.context(format!(
+            "failed to reach PD at {}; check {}",
+            self.names, self.source
+        )))
     }
 
     /// Gets and parses a JSON resource. Returns `None` if the cluster is not bootstrapped yet.
@@ -267,6 +313,15 @@ pub(crate) mod tests {
         });
         let result = endpoints(&[&follower]).send(&Request::Delete, "/pd/x");
         assert_eq!(result.unwrap().unwrap(), "done");
+    }
+
+    #[test]
+    fn patient_request_does_not_wait_for_a_fenced_pd() {
+        let fenced = serve(1, |_| response(503, "", "\"no leader: this PD is fenced\""));
+
+        let result = endpoints(&[&fenced]).patient().send(&Request::Get, "/pd/x");
+
+        assert_eq!(Cause::of(&result.unwrap_err()), Cause::Fenced);
     }
 
     #[test]

@@ -6,9 +6,10 @@ use std::fmt;
 use security::REJECTION_WORDS;
 
 /// The words that identify each cause in a message. The first match counts.
-const CAUSES_BY_WORDS: [(&str, Cause); 10] = [
+const CAUSES_BY_WORDS: [(&str, Cause); 11] = [
     (REJECTION_WORDS, Cause::PermissionDenied),
     ("failed to forward to the PD leader", Cause::LeaderGone),
+    ("this PD is fenced", Cause::Fenced),
     ("not bootstrapped", Cause::NotBootstrapped),
     ("404 page not found", Cause::NoSuchRoute),
     ("has another operator", Cause::RegionHasOperator),
@@ -25,6 +26,8 @@ pub(crate) enum Cause {
     PermissionDenied,
     /// The member's leader has just failed. An election follows.
     LeaderGone,
+    /// PD has no leader by intent, because the cluster moves to another PD.
+    Fenced,
     /// No store has joined yet.
     NotBootstrapped,
     NoSuchRoute,

@@ -27,13 +27,16 @@ pub(crate) async fn run(
     style: Style,
     target: &Target,
 ) -> anyhow::Result<ExitCode> {
-    let pd_api = PdApi::connect(target)?;
-    let stores = pd_api.all_stores()?;
+    let pd_api = PdApi::connect_patiently(target)?;
+    let stores = probed_stores(&pd_api, target)?;
     let store = find(&stores, &args.store)?;
     let (id, state) = (store.id, store.state_name.as_str());
     let name = store.name();
     let call = target.call();
     let print_result = |what: &str| print(&Output::done(what).show(style.json));
+    let print_with_hints = |what: &str, hints: &[String]| {
+        print(&Output::done_with_hints(what, hints).show(style.json));
+    };
     if state == TOMBSTONE {
         bail!("{name} is already a tombstone: to rejoin, its server needs an empty data directory");
     }
@@ -65,23 +68,29 @@ pub(crate) async fn run(
                 );
             }
         }
-        print_result(&format!(
-            "{name} is declared destroyed: a server with an empty data directory may use its address\nshow progress: {call} status"
-        ));
+        print_with_hints(
+            &format!(
+                "{name} is declared destroyed: a server with an empty data directory may use its address"
+            ),
+            &[format!("show progress: {call} status")],
+        );
         return Ok(ExitCode::SUCCESS);
     }
     if state != OFFLINE {
         check_enough_stores(&stores, store, pd_api.replicas_wanted()?)?;
         pd_api.set_offline(id)?;
     }
-    let progress_hint = format!("show progress: {call} decommission {id}");
-    let cancel_hint = format!("cancel: {call} decommission --cancel {id}");
+    let hints = [
+        format!("show progress: {call} decommission {id}"),
+        format!("cancel: {call} decommission --cancel {id}"),
+    ];
     if args.no_wait {
-        print_result(&format!(
-            "{name} is being decommissioned\n{progress_hint}\n{cancel_hint}"
-        ));
+        print_with_hints(&format!("{name} is being decommissioned"), &hints);
         return Ok(ExitCode::SUCCESS);
     }
+
+    // A poll must not block, so that the loop can report an election and notice Ctrl-C.
+    let pd_api = PdApi::connect(target)?;
     let mut progress = Progress::begin(style)?;
     let total = store.regions;
     let mut last = store.clone();
@@ -120,9 +129,8 @@ pub(crate) async fn run(
         }
         if !progress.pause().await {
             progress.end();
-            print_result(&format!(
-                "{name} is still being decommissioned in the background\n{progress_hint}\n{cancel_hint}"
-            ));
+            let state = format!("{name} is still being decommissioned in the background");
+            print_with_hints(&state, &hints);
             return Ok(INTERRUPTED.into());
         }
     }
@@ -159,6 +167,25 @@ fn document(store: &StoreInfo, total: u64, seconds_left: &Value) -> Value {
         "leaders-left": store.leaders,
         "seconds-left": seconds_left,
     })
+}
+
+/// Returns all stores, of which only those count as unreachable that a health check cannot reach.
+///
+/// A new PD leader knows only the heartbeats that the old one has saved, and so takes running
+/// stores for disconnected until their next heartbeat.
+pub(crate) fn probed_stores(pd_api: &PdApi, target: &Target) -> anyhow::Result<Stores> {
+    let mut stores = pd_api.all_stores()?;
+    if !stores.values().any(StoreInfo::is_unreachable) {
+        return Ok(stores);
+    }
+
+    let health = verdict::fetch(target);
+    for store in stores.values_mut() {
+        if store.is_unreachable() && health.has_reached(store.id) {
+            "Up".clone_into(&mut store.state_name);
+        }
+    }
+    Ok(stores)
 }
 
 /// Finds a store by id or address. If several stores had the address, prefers the live one.
@@ -232,10 +259,16 @@ fn check_enough_stores(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use clap::Parser as _;
+    use futures::executor::block_on;
     use test_case::test_case;
 
     use super::*;
     use crate::connect::pd_api::tests::stores;
+    use crate::connect::pd_http::tests::{response, serve};
+    use crate::flags::{Command, Flags};
 
     const FOUR: [(u64, &str); 4] = [(1, "Up"), (2, "Up"), (3, "Up"), (4, "Up")];
 
@@ -253,6 +286,31 @@ mod tests {
     #[test_case(&FOUR[..1], "store 1 at s1:1 is the only store: add a server first"; "the only one")]
     fn decommission_needs_enough_remaining_stores(states: &[(u64, &str)], why: &str) {
         assert_eq!(rejection(states), why);
+    }
+
+    #[test]
+    fn each_request_of_a_decommission_waits_through_an_election() {
+        let requests = AtomicUsize::new(0);
+        let pd = serve(usize::MAX, move |request| {
+            if requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
+                return response(503, "", "no leader: a PD election is in progress");
+            }
+
+            let body = if request.contains("/stores") {
+                json!({ "stores": [{ "store": { "id": 4, "state_name": "Up" } }] })
+            } else {
+                json!({ "max-replicas": 3 })
+            };
+            response(200, "", &body.to_string())
+        });
+
+        let flags = Flags::parse_from(["tikv-ctl", "--pd", &pd, "decommission", "--no-wait", "4"]);
+        let Command::Decommission(args) = &flags.command else {
+            panic!("another command: {flags:?}");
+        };
+
+        let code = block_on(run(args, flags.style, &flags.target)).unwrap();
+        assert_eq!(code, ExitCode::SUCCESS);
     }
 
     #[test]

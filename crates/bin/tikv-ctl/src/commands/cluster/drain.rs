@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use crate::commands::cluster::decommission::{TOMBSTONE, find};
+use crate::commands::cluster::decommission::{TOMBSTONE, find, probed_stores};
+use crate::commands::cluster::verdict;
 use crate::connect::pd_api::{PdApi, StoreInfo};
 use crate::flags::cluster::DrainArgs;
 use crate::flags::{Style, Target};
@@ -23,8 +24,8 @@ pub(crate) async fn run(
     style: Style,
     target: &Target,
 ) -> anyhow::Result<ExitCode> {
-    let pd_api = PdApi::connect(target)?;
-    let stores = pd_api.all_stores()?;
+    let pd_api = PdApi::connect_patiently(target)?;
+    let stores = probed_stores(&pd_api, target)?;
     let store = find(&stores, &args.store)?;
     let (id, name) = (store.id, store.name());
     let print_result = |what: &str| print(&Output::done(what).show(style.json));
@@ -58,12 +59,15 @@ pub(crate) async fn run(
         ));
         return Ok(ExitCode::SUCCESS);
     }
+
+    // A poll must not block, so that the loop can report an election and notice Ctrl-C.
+    let pd_api = PdApi::connect(target)?;
     let mut progress = Progress::begin(style)?;
     let total = store.leaders;
     let mut last = store.clone();
     loop {
         match pd_api.store(id) {
-            Ok(now) if now.leaders == 0 => {
+            Ok(now) if now.leaders == 0 && is_count_current(&now, target) => {
                 progress.end();
                 let end = format!("{name} has no leaders and stays drained {until}");
                 let mut document = document(&now, total);
@@ -101,6 +105,16 @@ pub(crate) async fn run(
             return Ok(INTERRUPTED.into());
         }
     }
+}
+
+/// A new PD leader counts no leaders on a store until that store has reported to it.
+fn is_count_current(store: &StoreInfo, target: &Target) -> bool {
+    let has_reported = store.space.is_some_and(|(_, capacity)| capacity > 0);
+
+    has_reported
+        || verdict::fetch(target)
+            .unreachable_stores
+            .contains(&store.id)
 }
 
 fn document(store: &StoreInfo, total: u64) -> Value {

@@ -11,7 +11,6 @@
 //!
 //! Must never: report success just because PD accepted the operator.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -21,6 +20,7 @@ use crate::commands::regions::region_change::{Change, ChangeState};
 use crate::connect::pd_api::{OperatorState, PdApi, RegionInfo};
 use crate::connect::rejection::Cause;
 use crate::flags::Target;
+use crate::print_notice;
 use crate::text::boundaries::Boundaries;
 use crate::text::output::Output;
 
@@ -63,8 +63,7 @@ impl Poller {
         }
         if now - self.printed >= PRINT_INTERVAL {
             self.printed = now;
-            // A closed stderr is not worth failing for.
-            let _ = writeln!(std::io::stderr(), "{}s: {missing}", waited.as_secs());
+            print_notice(&format!("{}s: {missing}", waited.as_secs()));
         }
         let pause = PAUSE.min(self.limit - waited);
         self.runtime.timer.sleep(pause).await;
@@ -80,7 +79,7 @@ pub(crate) async fn run_operator(
     names: &Boundaries,
     limit: Duration,
 ) -> anyhow::Result<Output> {
-    let pd_api = PdApi::connect(target)?;
+    let pd_api = PdApi::connect_patiently(target)?;
     let mut poller = Poller::new(limit)?;
     let mut first_rejected_at = None;
 
@@ -117,6 +116,9 @@ pub(crate) async fn run_operator(
         let json = serde_json::json!({ "result": "asked for" });
         return Ok(Output::both("operator created".to_owned(), json));
     }
+
+    // A poll must not block beyond `limit`. The loop itself outlasts an election.
+    let pd_api = PdApi::connect(target)?;
     let mut over_since = None;
     loop {
         let missing = match poll(&pd_api, change, &before, names) {

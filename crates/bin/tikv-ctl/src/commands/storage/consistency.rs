@@ -20,7 +20,7 @@ pub(crate) async fn run(
     style: Style,
     target: &Target,
 ) -> anyhow::Result<Output> {
-    let pd_api = PdApi::connect(target)?;
+    let pd_api = PdApi::connect_patiently(target)?;
     let cluster = Cluster::connect(target).await?;
     if regions.is_empty() {
         crate::commands::regions::list::each(&pd_api, |region| regions.push(region.id))?;
