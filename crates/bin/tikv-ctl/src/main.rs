@@ -7,6 +7,7 @@
 mod commands;
 mod connect;
 mod flags;
+mod profile;
 mod text;
 
 use std::io::Write as _;
@@ -14,6 +15,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use clap::FromArgMatches as _;
+use clap::parser::ValueSource;
+use logger::printable_lines;
 
 use crate::commands::bulk;
 use crate::commands::cluster::placement::{RegionReport, StoreReport, StoresReport};
@@ -38,6 +41,7 @@ use crate::connect::cluster::Cluster;
 use crate::connect::pd_api::PdApi;
 use crate::connect::status::Status;
 use crate::flags::cluster::WaitArgs;
+use crate::flags::encryption::EncryptionOp;
 use crate::flags::{Command, Flags, Style, Target};
 use crate::text::boundaries::Boundaries;
 use crate::text::key::{self, KeyReport};
@@ -54,38 +58,61 @@ fn main() -> ExitCode {
     unsafe {
         security::use_system_resolver();
     }
-    match run(parse_command_line()) {
+    match parse_command_line().and_then(run) {
         Ok(code) => code,
         Err(error) => {
-            // A failure to write to stderr cannot be reported.
-            let _ = writeln!(
-                std::io::stderr(),
-                "tikv-ctl: {}",
-                operations::describe(&error)
-            );
+            // Further lines are indented, so that a name with a line break cannot forge a message.
+            let text = operations::describe(&error).replace('\n', "\n  ");
+
+            print_notice(&format!("tikv-ctl: {text}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Exits after printing the help or a usage error.
-fn parse_command_line() -> Flags {
+/// Parses the command line, and completes its target from the variables and the profile. Exits
+/// after printing the help or a usage error.
+fn parse_command_line() -> anyhow::Result<Flags> {
     let matches = flags::groups::command().get_matches();
+    let mut flags = Flags::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
-    Flags::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    let variables = |name: &str| std::env::var_os(name);
+    match flags.command {
+        // These use no cluster. `cert` may be about to create the files that a profile names.
+        Command::Cert(_)
+        | Command::Encryption(EncryptionOp::CreateKey { .. })
+        | Command::Key { .. }
+        | Command::Completions { .. }
+        | Command::WriteManual { .. } => {}
+
+        // The commands that a playground suggests must not reach the cluster of the profile.
+        Command::Playground(_) => {
+            flags.target.profile = None;
+            flags.target.no_profile = profile::has_settings(&variables);
+        }
+
+        _ => {
+            let has_pd_flag = matches.value_source("pd") == Some(ValueSource::CommandLine);
+            let pd_flag = has_pd_flag.then(|| flags.target.pd.clone());
+
+            profile::complete(&mut flags.target, pd_flag, &variables)?;
+        }
+    }
+    Ok(flags)
 }
 
-/// Prints a line to stdout. Exits quietly if the reader has closed the pipe, as `head` does.
+/// Prints lines to stdout, with their control characters escaped. Exits quietly if the reader has
+/// closed the pipe, as `head` does.
 pub(crate) fn print(text: &str) {
-    if writeln!(std::io::stdout(), "{text}").is_err() {
+    if writeln!(std::io::stdout(), "{}", printable_lines(text)).is_err() {
         std::process::exit(0);
     }
 }
 
-/// Prints a line to stderr, where it does not mix with a command's result.
+/// Prints escaped lines to stderr, where they do not mix with a command's result.
 pub(crate) fn print_notice(text: &str) {
     // A closed stderr is not worth failing for.
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", printable_lines(text));
 }
 
 fn run(flags: Flags) -> anyhow::Result<ExitCode> {
@@ -184,7 +211,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let lock = inspector.lock(&key, now).await?;
             let info = inspector.versions(&key).await?;
             let lock = lock.map(|lock| LockView::new(&lock, now));
-            Ok(Output::of(&VersionsReport::new(&key, &info, lock))?)
+            Ok(Output::of_escaped(&VersionsReport::new(&key, &info, lock))?)
         }
         Command::Locks(args) => {
             let inspector = Inspector::connect(&target).await?;
@@ -193,12 +220,13 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let (locks, may_be_more) = search.run(&inspector).await?;
             let views = locks.iter().map(|lock| LockView::new(lock, now));
             let locks = views.collect();
-            Ok(Output::of(&LocksReport { locks, may_be_more })?)
+            Ok(Output::of_escaped(&LocksReport { locks, may_be_more })?)
         }
         Command::ExplainKey { key } => {
             let key = bytes(&key)?;
             let findings = Inspector::connect(&target).await?.findings(key).await?;
-            Ok(Output::of(&Explanation::new(&findings, &target.call()))?)
+            let explanation = Explanation::new(&findings, &target.call());
+            Ok(Output::of_escaped(&explanation)?)
         }
         Command::AbortTxn { start_ts } => abort::run(start_ts, &target).await,
         Command::Store { id } => stores(&target, id).await,
@@ -208,7 +236,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
                 key = txn_types::Key::from_raw(&key).into_encoded();
             }
             let region = Cluster::connect(&target).await?.region_of(&key).await?;
-            Ok(Output::of(&RegionReport::new(&region))?)
+            Ok(Output::of_escaped(&RegionReport::new(&region))?)
         }
         Command::TransferLeader { place, wait } => {
             change(&target, place.region, Change::Lead(place.store), wait).await
@@ -241,7 +269,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         )?)?),
         Command::Hot { limit, raw } => {
             let names = Boundaries::of(&target, raw).await?;
-            Ok(Output::of(&HotReport::fetch(
+            Ok(Output::of_escaped(&HotReport::fetch(
                 &PdApi::connect(&target)?,
                 &names,
                 limit,
@@ -249,7 +277,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         }
         Command::Members { op } => members::run(op, &target).await,
         Command::Timestamp => timestamp::run(&target).await,
-        Command::Gc => Ok(Output::of(&collector::fetch(&target).await?)?),
+        Command::Gc => Ok(Output::of_escaped(&collector::fetch(&target).await?)?),
         Command::Compact(args) => {
             let range = maintenance::CompactionRange {
                 start: bytes(&args.start)?,
@@ -268,7 +296,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         Command::Encryption(op) => encryption::run(op, &target).await,
         Command::Config(op) => status(&target).await?.run_config(op),
         Command::Metrics { pattern } => status(&target).await?.metrics(&pattern),
-        Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),
+        Command::Key { key } => Ok(Output::of_escaped(&KeyReport::of(&bytes(&key)?))?),
         Command::Shell
         | Command::Access(_)
         | Command::Bulk(_)

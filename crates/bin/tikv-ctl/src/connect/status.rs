@@ -143,9 +143,8 @@ impl Status {
             .iter()
             .map(|(key, value)| format!("{key} = {value}"))
             .collect();
-        let text = lines.join("\n");
         let json = flat.into_iter().map(|(key, value)| (key, value.clone()));
-        Ok(Output::both(text, Value::Object(json.collect())))
+        Ok(Output::lines(lines, Value::Object(json.collect())))
     }
 
     /// Changes config entries atomically.
@@ -183,7 +182,7 @@ impl Status {
             .iter()
             .map(|(series, value)| ((*series).to_owned(), number(value)))
             .collect();
-        Ok(Output::both(lines.join("\n"), Value::Object(json)))
+        Ok(Output::lines(lines, Value::Object(json)))
     }
 }
 

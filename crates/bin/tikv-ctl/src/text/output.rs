@@ -1,45 +1,67 @@
 //! The output of a command: text for operators, JSON for scripts.
+//!
+//! A command gives its text as separate lines, and each is escaped here. So a name with a line
+//! break or a terminal escape cannot forge a line, whichever command shows it.
 
 use std::fmt;
 
+use logger::printable;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::text::escape::escape;
 
+/// A report with a text form.
+pub(crate) trait Lines {
+    /// Returns the lines of the text, in which users' text needs no escaping.
+    fn lines(&self) -> Vec<String>;
+}
+
 /// The output of one command in both formats.
 #[derive(Debug)]
 pub(crate) struct Output {
-    text: String,
+    lines: Vec<String>,
     json: Value,
 }
 
 impl Output {
     /// Builds the output from a report that implements both formats.
-    pub(crate) fn of(report: &(impl Serialize + fmt::Display)) -> serde_json::Result<Output> {
-        Ok(Output {
-            text: report.to_string(),
-            json: serde_json::to_value(report)?,
-        })
+    pub(crate) fn of(report: &(impl Serialize + Lines)) -> serde_json::Result<Output> {
+        Ok(Output::lines(report.lines(), serde_json::to_value(report)?))
     }
 
-    /// Builds the output of a completed action. `what` is also the JSON `result`.
+    /// Builds the output from a report that has escaped its keys and names already, so that each
+    /// line break in its text is its own.
+    pub(crate) fn of_escaped(
+        report: &(impl Serialize + fmt::Display),
+    ) -> serde_json::Result<Output> {
+        let lines = split_lines(&report.to_string());
+
+        Ok(Output::lines(lines, serde_json::to_value(report)?))
+    }
+
+    /// Builds the output of a completed action. The line `what` is also the JSON `result`.
     pub(crate) fn done(what: &str) -> Output {
-        Output {
-            text: what.to_owned(),
-            json: json!({ "result": what }),
-        }
+        Output::both(what.to_owned(), json!({ "result": what }))
+    }
+
+    /// Like [`Output::done`], with further lines that suggest commands.
+    pub(crate) fn done_with_hints(what: &str, hints: &[String]) -> Output {
+        let lines = [&[what.to_owned()][..], hints].concat();
+        let json = json!({ "result": lines.join("\n") });
+
+        Output::lines(lines, json)
     }
 
     /// Builds the output of a read: the value, or "not found".
     pub(crate) fn value(value: Option<&[u8]>) -> Output {
         match value {
             Some(value) => Output {
-                text: escape(value),
+                lines: vec![escape(value)],
                 json: json!({ "found": true, "value": escape(value) }),
             },
             None => Output {
-                text: "(not found)".to_owned(),
+                lines: vec!["(not found)".to_owned()],
                 json: json!({ "found": false }),
             },
         }
@@ -58,29 +80,49 @@ impl Output {
             None => json!({ "key": escape(key) }),
         };
         Output {
-            text: lines.join("\n"),
+            lines,
             json: pairs.iter().map(entry).collect(),
         }
     }
 
-    /// Builds the output from separate text and JSON.
-    pub(crate) fn both(text: String, json: Value) -> Output {
-        Output { text, json }
+    /// Builds the output from one line of text, and JSON.
+    pub(crate) fn both(line: String, json: Value) -> Output {
+        Output::lines(vec![line], json)
+    }
+
+    /// Builds the output from several lines of text, and JSON.
+    pub(crate) fn lines(lines: Vec<String>, json: Value) -> Output {
+        Output { lines, json }
     }
 
     /// Renders the output in the requested format.
     pub(crate) fn show(&self, as_json: bool) -> String {
         if as_json {
-            self.json.to_string()
-        } else {
-            self.text.clone()
+            return printable(&self.json.to_string()).into_owned();
         }
+
+        let lines = self.lines.iter().map(|line| printable(line));
+        Vec::from_iter(lines).join("\n")
     }
+}
+
+/// Splits a text whose line breaks are all the command's own.
+pub(crate) fn split_lines(text: &str) -> Vec<String> {
+    text.split('\n').map(str::to_owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn name_cannot_forge_a_line() {
+        let name = "a\nnext: \x1b[2J\u{9b}";
+        let output = Output::lines(vec![name.to_owned(), "b".to_owned()], json!(name));
+
+        assert_eq!(output.show(false), "a\\nnext: \\u001b[2J\\u009b\nb");
+        assert_eq!(output.show(true), r#""a\nnext: \u001b[2J\u009b""#);
+    }
 
     #[test]
     fn text_and_json_have_the_same_content() {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::flags::Style;
-use crate::print;
+use crate::{print, print_notice};
 
 /// Interval between polls.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -78,6 +78,8 @@ impl Progress {
         let is_due = self
             .printed
             .is_none_or(|printed| now - printed >= PRINT_INTERVAL);
+        let line = logger::printable(line);
+
         // A closed stderr is not worth failing for.
         if self.is_terminal && !self.json {
             let _ = write!(std::io::stderr(), "\r{line}\x1b[K");
@@ -85,7 +87,7 @@ impl Progress {
             self.printed = Some(now);
             match self.json {
                 true => print(&document.to_string()),
-                false => drop(writeln!(std::io::stderr(), "{line}")),
+                false => print_notice(&line),
             }
         }
     }

@@ -79,8 +79,11 @@ fn beside_clock(ts: TimeStamp, unix_millis: u64) -> Output {
     let side = if ahead_ms < 0 { "behind" } else { "ahead" };
     let seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
     let shown = show(ts.into_inner());
-    Output::both(
-        format!("{shown}\nthe clock of this machine is {seconds:.1} s {side}"),
+    Output::lines(
+        vec![
+            shown,
+            format!("the clock of this machine is {seconds:.1} s {side}"),
+        ],
         json!({ "timestamp": ts.into_inner(), "clock-ahead-ms": ahead_ms }),
     )
 }

@@ -271,7 +271,7 @@ async fn locks_and_what_blocks_a_key() {
     assert_eq!(count(&[]), 1);
     let next = committed["next"].as_str().unwrap();
     assert!(
-        next.contains(&format!("tikv-ctl --pd {} txn get 'b'", ctl.pd)),
+        next.contains(&format!("tikv-ctl --pd {} txn get b", ctl.pd)),
         "{next}"
     );
     ctl.says(&["txn", "get", "b"]);

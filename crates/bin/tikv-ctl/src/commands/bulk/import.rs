@@ -72,7 +72,7 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
         "replaced-rows": summary.replaced_pairs,
         "layout": layout,
     });
-    Ok(Output::both(lines.join("\n"), json))
+    Ok(Output::lines(lines, json))
 }
 
 /// The load of a valid file.

@@ -92,7 +92,7 @@ pub(super) fn read_again(input: impl BufRead, visit: &mut Visit<'_>) -> anyhow::
 
 pub(super) fn line(key: &[u8], value: &[u8]) -> String {
     let field = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
-        Ok(text) => format!("\"{name}\":{}", json!(text)),
+        Ok(text) => format!("\"{name}\":{}", logger::printable(&json!(text).to_string())),
         Err(_) => format!("\"{name}_hex\":\"{}\"", hex::encode(bytes)),
     };
     format!("{{{},{}}}", field("key", key), field("value", value))
@@ -103,6 +103,18 @@ mod tests {
     use test_case::test_case;
 
     use crate::commands::bulk::pairs::tests::parse;
+
+    #[test]
+    fn export_escapes_controls_and_is_imported_unchanged() {
+        let key = "a\u{9b}2J".as_bytes();
+        let value = "\u{202e}b".as_bytes();
+
+        let line = super::line(key, value);
+
+        assert_eq!(line, r#"{"key":"a\u009b2J","value":"\u202eb"}"#);
+        let pair = super::parse(line.as_bytes()).unwrap();
+        assert_eq!(pair, (key.to_vec(), value.to_vec()));
+    }
 
     #[test_case("\u{feff}{\"key\":\"a\",\"value\":\"1\"}\r\n\r\n{\"value\":\"\",\"key_hex\":\"62\"}", "a=1|b="; "as saved on Windows")]
     #[test_case("{\"key\":\"a\",\"value\":\"1\"}\x0c\n", "a=1"; "form feed")]

@@ -91,7 +91,7 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
         }
     };
 
-    Ok(Output::both(description.lines.join("\n"), description.json))
+    Ok(Output::lines(description.lines, description.json))
 }
 
 fn status(console: &Console) -> anyhow::Result<Description> {

@@ -9,7 +9,7 @@ use super::backup::{location_of, show_totals};
 use super::connection::Console;
 use crate::flags::bulk::RestoreArgs;
 use crate::print_notice;
-use crate::text::output::Output;
+use crate::text::output::{Output, split_lines};
 use crate::text::timestamp;
 
 pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Output> {
@@ -127,7 +127,7 @@ fn describe(restore: &RestoreSummary, replay: Option<String>) -> Output {
         ));
     }
     lines.push(restore.check.to_string());
-    lines.extend(replay);
+    lines.extend(replay.iter().flat_map(|text| split_lines(text)));
 
     let text = lines.join("\n");
     let caveats: Vec<String> = restore
@@ -143,5 +143,5 @@ fn describe(restore: &RestoreSummary, replay: Option<String>) -> Output {
         "created-keyspaces": restore.created_keyspaces,
         "caveats": caveats,
     });
-    Output::both(text, json)
+    Output::lines(lines, json)
 }

@@ -11,7 +11,7 @@ use crate::commands::storage::maintenance::is_confirmed;
 use crate::flags::Target;
 use crate::flags::bulk::{RangeArgs, UndoArgs};
 use crate::print_notice;
-use crate::text::output::Output;
+use crate::text::output::{Output, split_lines};
 use crate::text::timestamp;
 
 fn options_of(console: &Console, target: &Target, args: &UndoArgs) -> anyhow::Result<UndoOptions> {
@@ -74,10 +74,8 @@ pub(super) fn run(console: &Console, target: &Target, args: &UndoArgs) -> anyhow
         "keys": undo.counts,
     });
     if args.dry_run || undo.counts.differences() == 0 {
-        return Ok(Output::both(
-            format!("{preview}\nnothing was changed"),
-            json,
-        ));
+        let lines = split_lines(&format!("{preview}\nnothing was changed"));
+        return Ok(Output::lines(lines, json));
     }
 
     print_notice(&preview);

@@ -129,6 +129,7 @@ mod tests {
     use crate::commands::cluster::members::tests::members;
     use crate::commands::cluster::verdict;
     use crate::connect::pd_api::tests::{region, stores};
+    use crate::text::output::Lines as _;
 
     /// Judges a cluster with two regions on the first three stores. It has one PD member for each
     /// letter, and the capital ones are reachable.
@@ -175,7 +176,7 @@ mod tests {
   a replica is down in 2 regions
 next: restart server 2; if its data is lost: tikv-ctl decommission --destroyed 2
 next: list the regions: tikv-ctl regions --unhealthy";
-        assert_eq!(report.to_string(), expected);
+        assert_eq!(report.lines().join("\n"), expected);
         assert_eq!(report.exit_code(), 4);
     }
 }

@@ -1,6 +1,5 @@
 //! `tikv-ctl members`: lists the PD members, removes one, or transfers the PD leadership.
 
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -15,7 +14,7 @@ use crate::connect::status::Request;
 use crate::connect::survey;
 use crate::flags::Target;
 use crate::flags::cluster::MembersOp;
-use crate::text::output::Output;
+use crate::text::output::{Lines, Output};
 
 /// Timeout of a ping. A running member responds immediately.
 const PING_MAX: Duration = Duration::from_secs(2);
@@ -73,10 +72,12 @@ pub(crate) struct Members(Vec<Member>);
 /// Runs `op`, or lists the members if there is none.
 pub(crate) async fn run(op: Option<MembersOp>, target: &Target) -> anyhow::Result<Output> {
     let pd = PdEndpoints::new(target)?;
-    let members = fetch(&pd, target)?;
     let Some(op) = op else {
-        return Ok(Output::of(&members)?);
+        return Ok(Output::of(&fetch(&pd, target)?)?);
     };
+
+    let pd = pd.patient();
+    let members = fetch(&pd, target)?;
 
     match &op {
         MembersOp::Remove { name } => members.check_removal(name)?,
@@ -242,14 +243,12 @@ fn path_segment(name: &str) -> String {
     name.bytes().map(shown).collect()
 }
 
-impl fmt::Display for Members {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Lines for Members {
+    fn lines(&self) -> Vec<String> {
         let width = self.0.iter().map(|member| member.name.len()).max();
         let width = width.unwrap_or_default();
-        for (at, member) in self.0.iter().enumerate() {
-            if at > 0 {
-                writeln!(f)?;
-            }
+
+        let line_of = |member: &Member| {
             let state = match (member.leads, member.reachable) {
                 (true, true) => "leader",
                 (false, true) if member.is_learner => "learner",
@@ -257,16 +256,17 @@ impl fmt::Display for Members {
                 (_, false) => "unreachable",
             };
             let urls = member.urls.join(",");
-            write!(
-                f,
+
+            let mut line = format!(
                 "{:width$}  {state:11}  {urls}  id {}",
                 member.name, member.id
-            )?;
+            );
             if let Some(cluster_id) = member.other_cluster {
-                write!(f, "  (cluster {cluster_id} responds at this address)")?;
+                line += &format!("  (cluster {cluster_id} responds at this address)");
             }
-        }
-        Ok(())
+            line
+        };
+        self.0.iter().map(line_of).collect()
     }
 }
 
@@ -332,7 +332,7 @@ pub(crate) mod tests {
     #[test]
     fn members_are_listed_one_per_line() {
         let expected = "a  leader       http://A:1  id 0\nb  unreachable  http://b:1  id 1";
-        assert_eq!(members("Ab").to_string(), expected);
+        assert_eq!(members("Ab").lines().join("\n"), expected);
         assert_eq!(path_segment("pd 1/ä"), "pd%201%2F%C3%A4");
     }
 }

@@ -8,6 +8,7 @@ use pd_client::RegionWithLeader;
 use serde::Serialize;
 
 use crate::text::escape::escape;
+use crate::text::output::Lines;
 
 /// A store.
 #[derive(Debug, Serialize)]
@@ -68,14 +69,10 @@ pub(crate) fn rounded(bytes: u64) -> String {
     )
 }
 
-impl fmt::Display for StoresReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, store) in self.0.iter().enumerate() {
-            if at > 0 {
-                writeln!(f)?;
-            }
-            write!(
-                f,
+impl Lines for StoresReport {
+    fn lines(&self) -> Vec<String> {
+        let line_of = |store: &StoreReport| {
+            let mut line = format!(
                 "store {}  {}  {}  version {}  status {}  regions {}  used {} of {}, {} free",
                 store.id,
                 store.address,
@@ -86,12 +83,13 @@ impl fmt::Display for StoresReport {
                 rounded(store.used),
                 rounded(store.capacity),
                 rounded(store.available),
-            )?;
+            );
             if !store.labels.is_empty() {
-                write!(f, "  {}", store.labels.join(","))?;
+                line += &format!("  {}", store.labels.join(","));
             }
-        }
-        Ok(())
+            line
+        };
+        self.0.iter().map(line_of).collect()
     }
 }
 
@@ -184,7 +182,9 @@ mod tests {
         store.set_address("127.0.0.1:20160".into());
         let mut stats = StoreStats::default();
         stats.set_capacity(1 << 30);
-        let text = StoresReport(vec![StoreReport::new(&store, &stats)]).to_string();
+        let text = StoresReport(vec![StoreReport::new(&store, &stats)])
+            .lines()
+            .join("\n");
         assert!(text.starts_with("store 1  127.0.0.1:20160  Up"), "{text}");
         assert!(text.contains("of 1GiB"), "{text}");
     }

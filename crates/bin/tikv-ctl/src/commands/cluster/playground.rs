@@ -464,7 +464,7 @@ impl Playground {
 
     fn welcome(&self, args: &PlaygroundArgs, dir: &Path) -> String {
         // Use the path this program was started with, because it may not be on `PATH`.
-        let own = std::env::args().next().unwrap_or_default();
+        let own = logger::shell_word(&std::env::args().next().unwrap_or_default());
         let call = self.target.call().replacen("tikv-ctl", &own, 1);
         let (pd, sql) = (self.target.pd.join(","), args.tidb_welcome());
         let scheme = self.scheme();

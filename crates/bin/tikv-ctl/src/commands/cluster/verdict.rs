@@ -5,7 +5,6 @@
 //! rules judge the last heartbeats instead (`heartbeats`).
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use pd_health::{Condition, Verdict};
@@ -18,6 +17,7 @@ use crate::connect::rejection::Cause;
 use crate::connect::status::Request;
 use crate::connect::survey::{self, PdSelf};
 use crate::flags::Target;
+use crate::text::output::Lines;
 
 /// The first request may be redirected to a leader that has just begun to hang.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(4);
@@ -88,6 +88,11 @@ impl Report {
         self.regions > 0 && !self.has(Condition::REGION_UNAVAILABLE)
     }
 
+    /// Returns whether PD has checked the stores, and this one has responded.
+    pub(crate) fn has_reached(&self, store_id: u64) -> bool {
+        self.servers > 0 && !self.unreachable_stores.contains(&store_id)
+    }
+
     pub(crate) fn has(&self, condition: Condition) -> bool {
         self.conditions.contains_key(condition.name)
     }
@@ -142,10 +147,10 @@ fn without_cluster(servers: &BTreeMap<String, PdSelf>, target: &Target) -> Optio
     }
     let call = target.call();
 
-    if servers.values().any(|server| server.fence.is_some()) {
+    if let Some(token) = servers.values().find_map(|server| server.fence) {
         let problem = "PD is fenced: the cluster is moving, or has returned to TiKV's PD";
-        let next = format!("to complete or undo a move: {call} take-over, or hand-back");
-        return Some(Report::down(vec![problem.to_owned()], vec![next]));
+        let next = steps_for_fence(token, target);
+        return Some(Report::down(vec![problem.to_owned()], next));
     }
 
     let is_waiting = |server: &PdSelf| server.cluster_id == 0 && server.displaced_cluster.is_none();
@@ -160,6 +165,19 @@ fn without_cluster(servers: &BTreeMap<String, PdSelf>, target: &Target) -> Optio
         format!("if they have lost their data, and the stores have not: {call} recover"),
     ];
     Some(Report::down(vec![problem.to_owned()], next))
+}
+
+/// Returns the ways to end a fence of PD, the safe one first.
+pub(crate) fn steps_for_fence(token: u64, target: &Target) -> Vec<String> {
+    let call = target.call();
+
+    vec![
+        format!("to complete or undo a move: {call} take-over, or hand-back"),
+        format!(
+            "only if no other PD has the cluster, lift the fence: send \
+             DELETE /pd/api/v1/admin/fence/{token} to each PD member until one accepts it"
+        ),
+    ]
 }
 
 fn ask(target: &Target) -> anyhow::Result<Report> {
@@ -210,9 +228,24 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
     };
 
     for step in &mut report.next {
-        *step = step.replace("tikv-ctl", &target.call());
+        *step = with_call(step, &target.call());
     }
     Ok(report)
+}
+
+/// Makes the `tikv-ctl` command of a step reach the same cluster, by putting `call` in its place.
+///
+/// Only the first program of a step is one. A later `tikv-ctl` is part of a name, such as that of a
+/// GC barrier, and the quotes in `call` would end the quotes around that name.
+fn with_call(step: &str, call: &str) -> String {
+    const OTHER_PROGRAMS: [&str; 2] = ["pd-ctl ", "etcdctl "];
+
+    match step.split_once("tikv-ctl ") {
+        Some((before, arguments)) if !OTHER_PROGRAMS.iter().any(|name| before.contains(name)) => {
+            format!("{before}{call} {arguments}")
+        }
+        _ => step.to_owned(),
+    }
 }
 
 /// Waits for a PD leader that responds. If the leader is the server that has just begun to hang,
@@ -226,29 +259,49 @@ fn wait_for_leader(target: &Target) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.verdict.name().replace('_', " "))?;
+impl Lines for Report {
+    fn lines(&self) -> Vec<String> {
+        let mut title = self.verdict.name().replace('_', " ");
         if self.servers > 0 {
             let plural = |count| if count == 1 { "" } else { "s" };
 
-            write!(
-                f,
-                ": {} server{}",
-                self.servers,
-                plural(self.servers as u64)
-            )?;
-            write!(f, ", {} region{}", self.regions, plural(self.regions))?;
+            title += &format!(": {} server{}", self.servers, plural(self.servers as u64));
+            title += &format!(", {} region{}", self.regions, plural(self.regions));
         }
-        for problem in &self.problems {
-            write!(f, "\n  {problem}")?;
-        }
-        for note in &self.notes {
-            write!(f, "\nnote: {note}")?;
-        }
-        for step in &self.next {
-            write!(f, "\nnext: {step}")?;
-        }
-        Ok(())
+
+        let mut lines = vec![title];
+        lines.extend(self.problems.iter().map(|problem| format!("  {problem}")));
+        lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
+        lines.extend(self.next.iter().map(|step| format!("next: {step}")));
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+    use crate::connect::pd_http::tests::{response, serve, target};
+
+    #[test_case("run: tikv-ctl drain 1", "run: CALL drain 1"; "command")]
+    #[test_case("tikv-ctl members remove 'tikv-ctl a'", "CALL members remove 'tikv-ctl a'"; "name of a member")]
+    #[test_case("pd-ctl delete 'tikv-ctl $(a)'", "pd-ctl delete 'tikv-ctl $(a)'"; "name of a barrier")]
+    fn only_the_program_of_a_step_gets_the_flags(step: &str, expected: &str) {
+        assert_eq!(with_call(step, "CALL"), expected);
+    }
+
+    #[test]
+    fn status_of_a_fenced_pd_says_how_to_lift_the_fence() {
+        let fenced = r#"{ "cluster-id": 1, "member-id": 2, "fence": 77 }"#;
+        let pd = serve(1, move |_| response(200, "", fenced));
+
+        let report = fetch(&target(&[&pd]));
+
+        let advice = report.next.join("\n");
+        assert!(
+            advice.contains("DELETE /pd/api/v1/admin/fence/77"),
+            "{advice}"
+        );
     }
 }

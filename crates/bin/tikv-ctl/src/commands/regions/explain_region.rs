@@ -1,12 +1,11 @@
 //! `tikv-ctl explain-region`: which placement rule each replica of a region serves, and what PD
 //! does about the rest.
 
-use std::fmt;
-
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use crate::connect::pd_api::{PdApi, PeerInfo, RegionInfo, Role, Stores};
+use crate::text::output::Lines;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -124,39 +123,31 @@ impl RegionExplanation {
     }
 }
 
-impl fmt::Display for RegionExplanation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |f: &mut fmt::Formatter<'_>, replicas: &[Replica]| {
-            replicas.iter().try_for_each(
-                |Replica {
-                     store,
-                     role,
-                     labels,
-                 }| {
-                    write!(
-                        f,
-                        "\n  {}",
-                        format!("{role} on store {store}  {labels}").trim_end()
-                    )
-                },
-            )
-        };
-        write!(f, "region {}", self.region)?;
-        for it in &self.rules {
-            write!(
-                f,
-                "\nrule {}: {}",
-                it.rule,
-                it.problem.as_deref().unwrap_or("met")
-            )?;
-            list(f, &it.replicas)?;
+impl Replica {
+    fn line(&self) -> String {
+        let line = format!("  {} on store {}  {}", self.role, self.store, self.labels);
+
+        line.trim_end().to_owned()
+    }
+}
+
+impl Lines for RegionExplanation {
+    fn lines(&self) -> Vec<String> {
+        let mut lines = vec![format!("region {}", self.region)];
+
+        for report in &self.rules {
+            let state = report.problem.as_deref().unwrap_or("met");
+
+            lines.push(format!("rule {}: {state}", report.rule));
+            lines.extend(report.replicas.iter().map(Replica::line));
         }
+
         if !self.orphans.is_empty() {
-            write!(f, "\nwithout a rule, removed once the rules are met:")?;
-            list(f, &self.orphans)?;
+            lines.push("without a rule, removed once the rules are met:".to_owned());
+            lines.extend(self.orphans.iter().map(Replica::line));
         }
-        self.notes
-            .iter()
-            .try_for_each(|note| write!(f, "\nnote: {note}"))
+
+        lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
+        lines
     }
 }

@@ -175,7 +175,7 @@ impl RegionRow {
     /// Returns the cells. The boundaries come last because they may be long.
     fn cells(&self) -> [String; COLUMNS.len()] {
         let leader = match (self.leader_store, &self.leader_address) {
-            (Some(store), Some(address)) => format!("{store} {address}"),
+            (Some(store), Some(address)) => format!("{store} {}", logger::printable(address)),
             (Some(store), None) => store.to_string(),
             (None, _) => "-".to_owned(),
         };

@@ -1,6 +1,5 @@
 //! `tikv-ctl access`: shows and changes the access policy, through PD's HTTP API.
 
-use std::fmt;
 use std::process::ExitCode;
 
 use ::access::{KeyKind, Mode, Policy, Prefix};
@@ -16,7 +15,7 @@ use crate::flags::access::{AccessOp, PrefixArgs, RoleName};
 use crate::flags::{Style, Target};
 use crate::print;
 use crate::text::key;
-use crate::text::output::Output;
+use crate::text::output::{Lines, Output};
 
 const PATH: &str = "/pd/api/v1/access";
 
@@ -111,31 +110,30 @@ fn word_of(value: &impl ValueEnum) -> Option<String> {
     Some(value.to_possible_value()?.get_name().to_owned())
 }
 
-impl fmt::Display for PolicyStatus {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Lines for PolicyStatus {
+    fn lines(&self) -> Vec<String> {
         let effect = match self.policy.mode {
             Mode::Off => "every certificate may do everything",
             Mode::Audit => "calls without a role are logged, but still served",
             Mode::Enforce => "calls without a role are rejected",
         };
-        write!(formatter, "mode: {} ({effect})", self.policy.mode)?;
+        let mut lines = vec![format!("mode: {} ({effect})", self.policy.mode)];
 
         let grants = &self.policy.grants;
         let width = grants.iter().map(|grant| grant.name.chars().count()).max();
         for grant in grants {
             let width = width.unwrap_or_default();
-            write!(formatter, "\n  {:width$}  {grant}", grant.name)?;
+            lines.push(format!("  {:width$}  {grant}", grant.name));
         }
 
         for Pending { server, reason } in &self.pending {
-            write!(formatter, "\nnot confirmed by {server}: {reason}")?;
+            lines.push(format!("not confirmed by {server}: {reason}"));
         }
         if !self.is_confirmed() {
-            formatter.write_str(
-                "\nA stopped server gets the policy before it serves. One that runs, but cannot \
-                 reach PD, keeps its last.",
-            )?;
+            let note = "A stopped server gets the policy before it serves. One that runs, but \
+                        cannot reach PD, keeps its last.";
+            lines.push(note.to_owned());
         }
-        Ok(())
+        lines
     }
 }

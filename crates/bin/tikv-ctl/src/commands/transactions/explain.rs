@@ -216,6 +216,7 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.leader_store, &self.leader_address) {
             (Some(store), Some(address)) => {
+                let address = logger::printable(address);
                 write!(f, "{}, led by store {store} at {address}", self.id)
             }
             (Some(store), None) => write!(f, "{}, led by store {store}", self.id),

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::commands::security::{access, cert, encryption};
 use crate::connect::pd_http::PdEndpoints;
 use crate::flags::Target;
+use crate::text::output::Lines as _;
 
 const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
 
@@ -148,7 +149,7 @@ impl Secrets {
         }
 
         let status = access::change(&pd, "mode", &json!({ "mode": "enforce" }))?;
-        ensure!(status.is_confirmed(), "{status}");
+        ensure!(status.is_confirmed(), "{}", status.lines().join("\n"));
 
         fs::write(&marker, "").with_context(|| marker.display().to_string())
     }

@@ -93,7 +93,7 @@ pub(super) fn show_dry_run(findings: &Findings, context: &Context<'_>) -> ExitCo
         "not-carried": findings.not_carried,
     });
 
-    print(&Output::both(join(&sections), json).show(context.style.json));
+    print(&Output::lines(lines_of(&sections), json).show(context.style.json));
     exit_code
 }
 
@@ -108,14 +108,14 @@ pub(super) fn list(title: &str, items: &[String]) -> String {
 
     let mut text = format!("{title}:");
     for item in items {
-        let _ = write!(text, "\n  - {item}");
+        let _ = write!(text, "\n  - {}", logger::printable(item));
     }
     text
 }
 
-/// Joins the sections that are not empty.
-pub(super) fn join(sections: &[String]) -> String {
-    let sections = sections.iter().filter(|section| !section.is_empty());
+/// Returns the lines of the sections, of which an empty one has none.
+pub(super) fn lines_of(sections: &[String]) -> Vec<String> {
+    let lines = sections.iter().flat_map(|section| section.lines());
 
-    Vec::from_iter(sections.map(String::as_str)).join("\n")
+    lines.map(str::to_owned).collect()
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Context;
-use super::plan::{NOT_CARRIED, join, list};
+use super::plan::{NOT_CARRIED, lines_of, list};
 use super::tikv_pd::{Baseline, TikvPd};
 use crate::connect::cluster::Cluster;
 use crate::connect::pd_http::PdEndpoints;
@@ -160,6 +160,6 @@ impl Arrival<'_> {
             "not-carried": baseline.not_carried,
         });
 
-        Output::both(join(&sections), json)
+        Output::lines(lines_of(&sections), json)
     }
 }

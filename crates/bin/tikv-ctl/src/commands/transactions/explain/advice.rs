@@ -3,19 +3,10 @@
 use super::txn_status::TxnStatus;
 use crate::commands::transactions::lock_view::{LockView, millis};
 
-/// Quotes an escaped key as a command-line argument that neither a shell nor clap interprets.
-fn quote(key: &str) -> String {
-    let key = key.replace('\'', "\\047");
-    match key.strip_prefix('-') {
-        Some(rest) => format!("'\\055{rest}'"),
-        None => format!("'{key}'"),
-    }
-}
-
 /// Returns the advice for the lock of one transaction. `tool` is the command line that runs this
 /// program on the same cluster.
 pub(super) fn on_lock(key: &str, lock: &LockView, status: &TxnStatus, tool: &str) -> String {
-    let key = quote(key);
+    let key = logger::shell_operand(key);
     let pessimistic = lock.is_pessimistic();
     // Readers skip locks without a value, so only a writer resolves them.
     let (resolver, command) = if pessimistic || lock.kind == "lock" {

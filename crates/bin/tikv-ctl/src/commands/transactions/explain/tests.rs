@@ -260,7 +260,7 @@ fn text_output_has_all_sections_in_order() {
              waits   transaction 7, for 10ms\n\
              reader  commits this key first, then sees \"new\"\n\
              next    nothing is lost: the transaction is committed at {commit}, the next reader of this key commits this \
-             key too, `tikv-ctl --pd a:1 txn get 'k'` does it now"
+             key too, `tikv-ctl --pd a:1 txn get k` does it now"
         )
     );
 }
@@ -339,7 +339,7 @@ fn holders_of_a_shared_lock_are_explained_one_by_one() {
     assert!(next(3501).starts_with("nothing is lost"), "{}", next(3501));
 }
 
-#[test_case(Op::Put, &TxnStatus::RolledBack, "txn get 'k'"; "a reader removes it")]
+#[test_case(Op::Put, &TxnStatus::RolledBack, "txn get k"; "a reader removes it")]
 #[test_case(Op::PessimisticLock, &TxnStatus::RolledBack, "the next writer"; "only a writer removes it")]
 #[test_case(Op::PessimisticLock, &TxnStatus::Committed { commit_ts: 9 }, "without this key"; "a pessimistic lock is left over")]
 #[test_case(Op::Put, &TxnStatus::Alive { ttl_left_ms: 1500 }, "another 1s 500ms"; "wait")]
@@ -366,9 +366,9 @@ fn advice_does_not_wait_for_an_expired_lock() {
     assert!(sentence.starts_with("nothing is lost"), "{sentence}");
 }
 
-#[test_case("it's", "'it\\047s'"; "a quote")]
-#[test_case("-k", "'\\055k'"; "an option")]
-#[test_case("t\\200 a", "'t\\200 a'"; "escapes and blanks")]
+#[test_case("it's", r#""it's""#; "a quote")]
+#[test_case("-k", "-- -k"; "an option")]
+#[test_case(r"t\200 a", r#""t\\200 a""#; "escapes and blanks")]
 fn advice_quotes_keys_for_the_shell(key: &str, word: &str) {
     let view = LockView::new(&lock(b"k", b"p", Op::Put), at(1));
     let sentence = advice::on_lock(key, &view, &TxnStatus::RolledBack, "tikv-ctl");
