@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use data_files::{DataFiles, DirAccess, create_dir_durably};
+use data_files::{DataFiles, create_dir_durably, make_dir_private};
 use encryption::{Encryption, Layout};
 use engine_rocks::verify_database;
 use pd_group::{check_metadata_exists, verify_member_log};
@@ -36,8 +36,7 @@ impl DataDir {
         reject_foreign_data(path)?;
         check_metadata_exists(&path.join(MEMBER), &path.join(META)).map_err(anyhow::Error::msg)?;
 
-        // The metadata contains user keys.
-        create_dir_durably(path, DirAccess::Owner)?;
+        create_dir_durably(path)?;
         let path = path.canonicalize()?;
 
         // The engines lock their own subdirectories, but only after the files have been rewritten.
@@ -46,6 +45,11 @@ impl DataDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("it is in use by another process"),
             Err(TryLockError::Error(error)) => bail!("cannot lock: {error}"),
+        }
+
+        // The metadata contains user keys, and the credentials of a log backup.
+        for name in [META, MEMBER] {
+            make_dir_private(&path.join(name))?;
         }
 
         let layout = Layout::below(&path, &[META, MEMBER]);

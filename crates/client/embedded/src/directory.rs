@@ -8,7 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use data_files::{DirAccess, create_dir_durably};
+use data_files::{create_dir_durably, make_dir_private};
 use engine_rocks::RocksEngine;
 
 use crate::pinned_path::pinned_path;
@@ -49,7 +49,7 @@ impl Directory {
         if path.exists() && !path.is_dir() {
             return Err(foreign(&path, "it is not a directory"));
         }
-        create_dir_durably(&path, DirAccess::Owner).map_err(failed)?;
+        create_dir_durably(&path).map_err(failed)?;
 
         // The program may later change its working directory, or the target of a symlink.
         let resolved = path.canonicalize().map_err(failed)?;
@@ -81,6 +81,7 @@ impl Directory {
         match fs::read(self.path.join(MARKER)) {
             Ok(marker) => {
                 self.check_database(&String::from_utf8_lossy(&marker))?;
+                make_dir_private(&self.path.join(ENGINE)).map_err(failed)?;
                 open()
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -1,23 +1,21 @@
 //! The data directory: its layout, and the lock that keeps a second server out.
 //!
 //! The lock is an advisory file lock on `LOCK`, which the OS releases however the process ends. The
-//! file contains the holder's process id. A newly created directory is accessible only to the
-//! server's user; an existing directory keeps its mode, with a warning if other users can access
-//! it. A directory that only another version can read is rejected: see `format_mark`.
+//! file contains the holder's process id. A directory that only another version can read is
+//! rejected: see `format_mark`.
+//!
+//! All user data is in subdirectories that only the server's user can enter. An existing data
+//! directory itself keeps its mode, because it may be a mount point that other programs use too.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use data_files::{DirAccess, create_dir_durably};
+use data_files::{create_dir_durably, make_dir_private};
 use node_config::Config;
 use pd_group::check_metadata_exists;
 
 use crate::{Error, Result, format_mark};
-
-/// The permission bits for users other than the owner and the group.
-const OTHERS: u32 = 0o007;
 
 /// The subdirectories of the embedded PD.
 const PD: &str = "pd";
@@ -54,22 +52,10 @@ impl DataDir {
             path: path.to_owned(),
             reason,
         };
-        create_dir_durably(path, DirAccess::Owner)
-            .map_err(|error| rejected(format!("cannot create: {error}")))?;
+        create_dir_durably(path).map_err(|error| rejected(format!("cannot create: {error}")))?;
         let path = path
             .canonicalize()
             .map_err(|error| rejected(error.to_string()))?;
-        let mode = path
-            .metadata()
-            .map_or(0, |found| found.permissions().mode());
-        if mode & OTHERS != 0 {
-            let mode = format!("{:o}", mode & 0o777);
-            tracing::warn!(
-                path = %path.display(),
-                mode,
-                "data directory is accessible to all users of this machine"
-            );
-        }
         let mut lock = OpenOptions::new()
             .create(true)
             .read(true)
@@ -94,6 +80,12 @@ impl DataDir {
             }
         }
         format_mark::claim(&path).map_err(rejected)?;
+
+        let stored = [format_mark::KV, format_mark::RAFT, PD, PD_MEMBER];
+        for name in stored.into_iter().chain(format_mark::CLEANED) {
+            make_dir_private(&path.join(name)).map_err(|error| rejected(error.to_string()))?;
+        }
+
         let noted = lock
             .set_len(0)
             .and_then(|()| lock.rewind())
@@ -131,6 +123,8 @@ impl DataDir {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

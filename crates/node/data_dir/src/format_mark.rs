@@ -16,7 +16,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-use data_files::{DirAccess, create_dir_durably};
+use data_files::create_dir_durably;
 use parking_lot::Mutex;
 use raftstore::MergeHook;
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ const ROCKSDB_CURRENT: &str = "CURRENT";
 /// What a directory of etcd or of TiKV's PD has. Our `pd-server` may share one with a store.
 const ETCD_LOG: &str = "member/wal";
 /// The subdirectories in which a server deletes the files that it does not need.
-const CLEANED: [&str; 3] = ["import", "moving", "snap"];
+pub(crate) const CLEANED: [&str; 3] = ["import", "moving", "snap"];
 
 /// The contents of the marker file. Later formats may add fields.
 #[derive(Serialize, Deserialize)]
@@ -170,7 +170,7 @@ pub(crate) fn check_subdirectories(directory: &Path) -> Result<(), String> {
 /// Upgrades the directory to the format with Raft logs.
 pub fn raise(directory: &Path) -> Result<(), String> {
     // It comes first, so that the marker proves that it has existed.
-    create_dir_durably(&directory.join(RAFT), DirAccess::Umask)
+    create_dir_durably(&directory.join(RAFT))
         .map_err(|error| format!("cannot create {RAFT}: {error}"))?;
 
     match read(directory)? {

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
-use data_files::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete, create_private_dir};
 use engine_traits::{Cf, KvEngine};
 use kv::region_error;
 use kvproto_messages::import_sstpb::SSTMeta;
@@ -166,7 +166,7 @@ impl StagedSsts {
     pub fn temp_file(&self) -> io::Result<TempFile> {
         let temp = self.dir.join(TEMP);
         if !temp.exists() {
-            fs::create_dir_all(&temp)?;
+            create_private_dir(&temp)?;
             File::open(self.dir.join(".."))?.sync_all()?;
         }
         let number = self.next_temp.fetch_add(1, Ordering::Relaxed);

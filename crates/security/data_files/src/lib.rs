@@ -8,7 +8,7 @@ mod file;
 mod removal;
 
 pub use data_files::DataFiles;
-pub use directory::{DirAccess, create_dir_durably};
+pub use directory::{create_dir_durably, create_private_dir, make_dir_private};
 pub use encryptor::{Content, Encryptor, HEADER_BYTES, Keystream, NewHeader};
 pub use file::File;
 pub use removal::{

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use data_files::{DataFiles, DirAccess, create_dir_durably};
+use data_files::{DataFiles, create_dir_durably};
 use engine_traits::{Cf, Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};
@@ -82,7 +82,7 @@ impl DirectoryLock {
     /// Creates the directory if there is none.
     pub(crate) fn acquire(path: &Path) -> Result<DirectoryLock> {
         // The checks and RocksDB report what is wrong with the path.
-        let created = create_dir_durably(path, DirAccess::Umask);
+        let created = create_dir_durably(path);
         let Ok(directory) = created.and_then(|()| File::open(path)) else {
             return Ok(DirectoryLock(None));
         };

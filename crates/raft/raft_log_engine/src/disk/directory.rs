@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::{Content, DataFiles, DirAccess, Obsolete, create_dir_durably};
+use data_files::{Content, DataFiles, Obsolete, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;
@@ -95,7 +95,7 @@ pub(super) struct Listing {
 /// synced position.
 pub(super) fn prepare(directory: &Path, data_files: &DataFiles) -> Result<(Vec<PathBuf>, Synced)> {
     let failed = |error| io_error(directory, &error);
-    create_dir_durably(directory, DirAccess::Umask).map_err(failed)?;
+    create_dir_durably(directory).map_err(failed)?;
 
     // Held during the checks; raft-engine then takes the lock itself.
     let _lock = lock(directory)?;

@@ -1,12 +1,11 @@
 //! Snapshot files on disk.
 
 use std::any::Any;
-use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::{DataFiles, File, Obsolete};
+use data_files::{DataFiles, File, Obsolete, create_private_dir};
 
 /// The size of one read, in bytes.
 const BLOCK: usize = 256 << 10;
@@ -60,7 +59,7 @@ impl OwnedDir {
     /// Creates an empty directory, deleting any previous one.
     pub(super) fn create(path: PathBuf) -> io::Result<OwnedDir> {
         Obsolete::Snapshot.remove_tree(&path)?;
-        fs::create_dir_all(&path)?;
+        create_private_dir(&path)?;
         Ok(OwnedDir(path))
     }
 

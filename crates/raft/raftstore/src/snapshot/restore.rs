@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use codec::bytes::decode_compact_bytes;
-use data_files::{DataFiles, Obsolete};
+use data_files::{DataFiles, Obsolete, create_private_dir};
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -151,7 +151,7 @@ impl Restore {
     fn persist_files(&self, engine: &impl KvEngine) -> Result<()> {
         let failed = |error| io_error(&self.dir, error);
         Obsolete::Snapshot.remove_tree(&self.dir).map_err(failed)?;
-        fs::create_dir_all(&self.dir).map_err(failed)?;
+        create_private_dir(&self.dir).map_err(failed)?;
         let mut kept = Vec::new();
         for (number, path) in self.files.paths().iter().enumerate() {
             let Some(path) = path else {

@@ -8,10 +8,10 @@ use std::io::{self, Write as _};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::{fs, vec};
+use std::vec;
 
 use crc32fast::Hasher;
-use data_files::{DataFiles, File, Obsolete};
+use data_files::{DataFiles, File, Obsolete, create_private_dir};
 use kvproto::raft_serverpb::SnapshotCFFile;
 use rustix::fs::Advice;
 
@@ -172,7 +172,7 @@ impl Incoming {
                 files.paths.push(None);
                 continue;
             }
-            fs::create_dir_all(&files.dir)?;
+            create_private_dir(&files.dir)?;
             let path = files.dir.join(files.paths.len().to_string());
             let file = files.data_files.create(&path)?;
             let start = file.content().header_bytes();
@@ -191,6 +191,7 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::path::Path;
 
     use super::super::slots::Slots;
