@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod duration;
+mod nearest;
 mod number;
 mod online;
 mod problem;
@@ -9,6 +10,7 @@ mod size;
 mod text;
 
 pub use duration::{InvalidDuration, ReadableDuration, duration_or_millis};
+pub use nearest::no_such_key;
 pub use online::{ConfigChange, ConfigValue, Error, OnlineConfig, Result};
 pub use problem::ConfigProblem;
 pub use size::{InvalidSize, ReadableSize};

@@ -5,6 +5,7 @@
 mod data_dir;
 mod membership;
 mod settings;
+mod unknown_keys;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -15,6 +16,7 @@ use clap::{CommandFactory as _, Parser as _};
 use engine_rocks::{CfConfig, RocksEngine, Role};
 use engine_traits::{Cf, KvEngine as _};
 use online_config::ReadableSize;
+use pd_group::Protection;
 use program::register_without_loss;
 use runtime::Runtime;
 use security::{Gate, GateSettings, Security};
@@ -66,7 +68,7 @@ fn main() {
 
 /// Prints a line to the terminal, separately from the log. Write errors are ignored.
 fn print_line(to: &mut impl std::io::Write, text: &str) {
-    let _ = writeln!(to, "{text}");
+    let _ = writeln!(to, "{}", logger::printable_lines(text));
     let _ = to.flush();
 }
 
@@ -116,6 +118,12 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     )?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
 
+    let waits_for_init = settings.waits_for_init();
+    let protection = Protection::of_settings(
+        settings.encryption.is_enabled(),
+        settings.encryption.allow_plaintext_data,
+    );
+
     let folder = directory.path.join(data_dir::MEMBER);
     let report_rejection = report.clone();
     let options = pd_group::Options {
@@ -123,7 +131,8 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         join: settings.members.join,
         members_max: settings.members.max,
         initial_cluster: settings.members.initial,
-        waits_for_init: settings.members.waits_for_init,
+        waits_for_init,
+        protection: Some(protection),
         force_new_cluster: settings.members.force_new_cluster,
         settings: settings.first,
         // A rejected member exits with an error, where a failed disk aborts the process.

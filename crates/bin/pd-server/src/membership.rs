@@ -27,7 +27,7 @@ pub(crate) struct MemberFlags {
     initial_cluster: Option<String>,
 
     /// Found no cluster until `tikv-ctl init` asks for a new one, or `tikv-ctl take-over` brings
-    /// that of TiKV's PD; needs --initial-cluster
+    /// that of TiKV's PD [default: on, unless all URLs are on loopback]
     #[arg(long)]
     wait_for_init: bool,
 
@@ -55,7 +55,7 @@ pub(crate) struct MemberKeys {
     initial_cluster: Option<String>,
     initial_cluster_state: Option<String>,
     initial_cluster_token: Option<String>,
-    wait_for_init: bool,
+    wait_for_init: Option<bool>,
     join: Option<String>,
     #[serde(deserialize_with = "checked_count")]
     max_members: Option<usize>,
@@ -77,7 +77,7 @@ fn checked_count<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<us
         .map_err(serde::de::Error::custom)
 }
 
-/// The names of the membership keys, for spelling suggestions.
+/// The names of the membership keys.
 pub(crate) const KEYS: [&str; 9] = [
     "peer-urls",
     "advertise-peer-urls",
@@ -101,7 +101,8 @@ pub(crate) struct Members {
     pub(crate) join: Vec<String>,
     /// The peer URLs of the members that form a new cluster.
     pub(crate) initial: Vec<String>,
-    pub(crate) waits_for_init: bool,
+    /// `None` leaves it to the addresses.
+    pub(crate) wait_for_init: Option<bool>,
     pub(crate) force_new_cluster: bool,
     /// The maximum number of members.
     pub(crate) max: usize,
@@ -130,14 +131,9 @@ pub(crate) fn members(
         );
     }
 
-    let waits_for_init = flags.wait_for_init || file.wait_for_init;
-    if waits_for_init && listed.is_empty() {
-        bail!("wait-for-init has no effect without initial-cluster");
-    }
-
     match file.initial_cluster_state.as_deref() {
         // A cluster of one has no other member to wait for.
-        None | Some("new") if names.len() == 1 && !waits_for_init => listed.clear(),
+        None | Some("new") if names.len() == 1 => listed.clear(),
         None | Some("new") => {}
         Some("existing") => join.extend(
             listed
@@ -157,7 +153,7 @@ pub(crate) fn members(
         advertised: first_given(flags.advertise_peer_urls, file.advertise_peer_urls),
         join,
         initial: listed.into_iter().map(|(_, url)| url.to_owned()).collect(),
-        waits_for_init,
+        wait_for_init: flags.wait_for_init.then_some(true).or(file.wait_for_init),
         force_new_cluster: flags.force_new_cluster.or(file.force_new_cluster) == Some(true),
         max: flags.max_members.or(file.max_members).unwrap_or(usize::MAX),
     };

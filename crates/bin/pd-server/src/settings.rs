@@ -7,40 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::{ArgAction, Parser};
 use online_config::{ConfigProblem, ReadableDuration};
-use security::Security;
+use security::{PLAIN_TEXT_DANGER, Security, is_loopback};
 use serde::Deserialize;
 
 use crate::membership::{self, MemberFlags, MemberKeys, Members};
-
-/// The known keys of the configuration file, for spelling suggestions.
-const KEYS: &[&str] = &[
-    "name",
-    "data-dir",
-    "client-urls",
-    "advertise-client-urls",
-    "gc-life-time",
-    "gc-run-interval",
-    "gc-reclaim",
-    "separate-keyspaces",
-    "log.level",
-    "log.format",
-    "log.file.filename",
-    "log.file.max-size",
-    "log.file.max-days",
-    "log.file.max-backups",
-    "security.cacert-path",
-    "security.cert-path",
-    "security.key-path",
-    "security.cert-allowed-cn",
-    "security.cert-allowed-san",
-    "security.node-names",
-    "security.redact-info-log",
-    "security.encryption.data-encryption-method",
-    "security.encryption.data-key-rotation-period",
-    "security.encryption.master-key",
-    "security.encryption.previous-master-key",
-    "replication-mode.replication-mode",
-];
+use crate::unknown_keys;
 
 /// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster,
 /// alone or with --initial-cluster, or joins an existing one with --join.
@@ -122,6 +93,11 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE")]
     key: Option<String>,
 
+    /// Allow URLs beyond loopback without TLS; every program that reaches one can then read and
+    /// change all data
+    #[arg(long)]
+    insecure: bool,
+
     /// Write man pages and shell completions to a directory, and exit
     #[arg(long, value_name = "DIR", hide = true)]
     pub(crate) write_manual: Option<PathBuf>,
@@ -143,9 +119,17 @@ struct File {
     security: SecuritySection,
     replication: toml::Table,
     schedule: toml::Table,
+    replication_mode: ReplicationModeSection,
     /// Extracted separately: see [`parse`].
     #[serde(skip)]
     members: MemberKeys,
+}
+
+/// The `[replication-mode]` section.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct ReplicationModeSection {
+    replication_mode: Option<String>,
 }
 
 /// The `[security]` section. Upstream PD calls the CA file `cacert-path`, whereas TiKV uses
@@ -159,7 +143,8 @@ struct SecuritySection {
     cert_allowed_cn: BTreeSet<String>,
     cert_allowed_san: BTreeSet<String>,
     node_names: BTreeSet<String>,
-    redact_info_log: logger::RedactMode,
+    insecure: bool,
+    redact_info_log: Option<logger::RedactMode>,
     encryption: encryption::Config,
 }
 
@@ -223,8 +208,15 @@ impl Settings {
         }
         let name = flags.name.or(file.name).unwrap_or_else(|| "pd".to_owned());
         let default_dir = || PathBuf::from(format!("default.{name}"));
-        let redact = file.security.redact_info_log;
         let encryption = file.security.encryption.clone();
+
+        // The log is a plain file, and would show what the encryption hides.
+        let redact = match file.security.redact_info_log {
+            Some(mode) => mode,
+            None if encryption.is_enabled() => logger::RedactMode::On,
+            None => logger::RedactMode::Off,
+        };
+
         if let Some(problem) = encryption.validate().first() {
             let ConfigProblem {
                 key,
@@ -234,6 +226,7 @@ impl Settings {
             bail!("configuration file: security.encryption.{key} = {value}: {allowed}");
         }
 
+        let allows_plain_text = flags.insecure || file.security.insecure;
         let node_names = file.security.node_names.clone();
         let security = certificates([flags.cacert, flags.cert, flags.key], file.security)?;
         if !node_names.is_empty() && !security.is_enabled() {
@@ -302,7 +295,30 @@ impl Settings {
             redact,
             security,
         };
+
+        if let Some(url) = settings.url_beyond_loopback()
+            && !settings.security.is_enabled()
+            && !allows_plain_text
+        {
+            bail!("{url}: {PLAIN_TEXT_DANGER}");
+        }
         Ok((settings, warnings))
+    }
+
+    /// Returns whether the server founds a cluster only on `tikv-ctl init`. On loopback it does so
+    /// by itself, even as one of several: `tiup playground` has nobody to run that command.
+    pub(crate) fn waits_for_init(&self) -> bool {
+        let by_default = self.url_beyond_loopback().is_some();
+
+        self.members.wait_for_init.unwrap_or(by_default)
+    }
+
+    /// Returns the first URL at which other machines may reach the server.
+    fn url_beyond_loopback(&self) -> Option<&String> {
+        let mut listen_urls = self.client_urls.iter().chain(&self.members.listen);
+
+        // A URL without a port is an error of its own.
+        listen_urls.find(|url| url.contains(':') && !is_loopback(url))
     }
 
     /// Returns the TLS configuration.
@@ -380,66 +396,23 @@ fn read(path: &Path) -> anyhow::Result<(File, Vec<String>)> {
 
 fn parse(text: &str) -> anyhow::Result<(File, Vec<String>)> {
     let mut table: toml::Table = text.parse()?;
-    let replication = table.remove("replication-mode");
-    let mode = replication
-        .as_ref()
-        .and_then(|section| section.get("replication-mode"));
-    // Ignoring another mode would silently drop the durability guarantee that the file requests.
-    if let Some(mode) = mode.filter(|mode| mode.as_str() != Some("majority")) {
-        bail!("replication-mode.replication-mode = {mode} is not supported; use \"majority\"");
-    }
+
     let members = membership::KEYS.into_iter();
     let members = members.filter_map(|key| Some((key.to_owned(), table.remove(key)?)));
     let members = toml::Table::from_iter(members).try_into()?;
 
-    let mut ignored = Vec::new();
-    let file = serde_ignored::deserialize(table.clone(), |key| ignored.push(key.to_string()))?;
+    let mut unread = Vec::new();
+    let file: File = serde_ignored::deserialize(table.clone(), |key| unread.push(key.to_string()))?;
+    let warnings = unknown_keys::check(&unread, &table)?;
 
-    for key in &ignored {
-        reject_near_misses(key, value_at(&table, key))?;
+    // Ignoring another mode would silently drop the durability guarantee that the file requests.
+    if let Some(mode) = &file.replication_mode.replication_mode
+        && mode != "majority"
+    {
+        bail!("replication-mode.replication-mode = {mode:?} is not supported; use \"majority\"");
     }
-    let warnings = ignored.iter().map(|key| unknown(key)).collect();
+
     Ok((File { members, ..file }, warnings))
-}
-
-fn value_at<'a>(table: &'a toml::Table, key: &str) -> Option<&'a toml::Value> {
-    match key.split_once('.') {
-        None => table.get(key),
-        Some((section, rest)) => value_at(table.get(section)?.as_table()?, rest),
-    }
-}
-
-/// Fails if an ignored key, or a key in that section, stands for a security key.
-fn reject_near_misses(key: &str, value: Option<&toml::Value>) -> anyhow::Result<()> {
-    if let Some(section) = value.and_then(toml::Value::as_table) {
-        for (name, value) in section {
-            reject_near_misses(&format!("{key}.{name}"), Some(value))?;
-        }
-        return Ok(());
-    }
-
-    let is_guard = |known: &&str| known.starts_with("security.");
-    let guards = Vec::from_iter(KEYS.iter().copied().filter(is_guard));
-
-    // Ignoring TiKV's name for the CA would leave the ports plain.
-    let key_of_pd = key.replace("security.ca-path", "security.cacert-path");
-    match security::near_miss(&key_of_pd, &guards) {
-        Some(meant) => bail!("no such key {key:?}, did you mean {meant:?}?"),
-        None => Ok(()),
-    }
-}
-
-fn unknown(key: &str) -> String {
-    let nearest = KEYS
-        .iter()
-        .chain(&membership::KEYS)
-        .map(|known| (strsim::damerau_levenshtein(key, known), known))
-        .min()
-        .filter(|(distance, _)| *distance <= 3);
-    match nearest {
-        Some((_, known)) => format!("unknown key {key:?}, did you mean {known:?}?"),
-        None => format!("unknown key {key:?}"),
-    }
 }
 
 #[cfg(test)]
@@ -464,7 +437,7 @@ mod tests {
     fn flags_win_over_the_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "name = 'a'\ngc-life-time = '1h'\ndata-dir = '/x'\nclient-urls = 'http://a:1, http://b:2'\n\
-                    [log]\nlevel = 'warn'\n[log.file]\nfilename = '/l'\n";
+                    security.insecure = true\n[log]\nlevel = 'warn'\n[log.file]\nfilename = '/l'\n";
         std::fs::write(file.path(), text).unwrap();
         let path = file.path().to_str().unwrap();
         let (from_file, _) = settings(&["--config", path]).unwrap();
@@ -507,8 +480,14 @@ mod tests {
     }
 
     #[test]
-    fn near_miss_of_a_security_key_is_an_error() {
+    fn error_names_the_key_that_was_meant() {
         for (text, meant) in [
+            ("initial_cluster = 'a=http://a:1'", "initial-cluster"),
+            ("[log]\ndata-dir = '/data'", "data-dir"),
+            (
+                "[replication-mode]\nreplication_mode = 'dr-auto-sync'",
+                "replication-mode.replication-mode",
+            ),
             ("[securty]\ncacert-path = 'a'", "security.cacert-path"),
             ("[security]\nca-path = 'a'", "security.cacert-path"),
             (
@@ -522,25 +501,49 @@ mod tests {
         ] {
             let error = parse(text).unwrap_err().to_string();
             assert!(
-                error.ends_with(&format!("did you mean {meant:?}?")),
+                error.ends_with(&format!("did you mean {meant}?")),
                 "{error}"
             );
         }
-
-        let (_, warnings) = parse("[dashboard]\ntidb-cacert-path = 'a'").unwrap();
-        assert_eq!(warnings.len(), 1);
     }
 
     #[test]
-    fn unknown_keys_warn_and_invalid_values_fail() {
-        let (_, warnings) = parse("client-url = 'x'\n[dashboard]\nmax = 1\n").unwrap();
-        assert_eq!(
-            warnings,
-            [
-                "unknown key \"client-url\", did you mean \"client-urls\"?",
-                "unknown key \"dashboard\""
-            ]
-        );
+    fn keys_of_upstream_pd_only_warn() {
+        let text = "lease = 3\nlog.disable-timestamp = false\n\
+                    [dashboard]\ninternal-proxy = true\ntidb-cacert-path = 'a'\n\
+                    [replication-mode.dr-auto-sync]\nlabel-key = 'zone'";
+
+        let (_, warnings) = parse(text).unwrap();
+        assert_eq!(warnings.len(), 4, "{warnings:?}");
+    }
+
+    #[test]
+    fn url_beyond_loopback_needs_tls_or_the_flag_and_waits_for_init() {
+        assert!(!settings(&[]).unwrap().0.waits_for_init());
+
+        for url in ["--client-urls=192.0.2.1:1", "--peer-urls=192.0.2.1:1"] {
+            let refusal = settings(&[url]).unwrap_err().to_string();
+            assert!(refusal.contains("--insecure"), "{refusal}");
+
+            settings(&[url, "--cacert=a", "--cert=b", "--key=c"]).unwrap();
+
+            let (insecure, _) = settings(&[url, "--insecure"]).unwrap();
+            assert!(insecure.waits_for_init());
+        }
+    }
+
+    #[test]
+    fn file_can_let_a_deployment_tool_found_the_cluster() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "wait-for-init = false\nsecurity.insecure = true").unwrap();
+        let path = file.path().to_str().unwrap();
+
+        let (settings, _) = settings(&["--config", path, "--client-urls=192.0.2.1:1"]).unwrap();
+        assert!(!settings.waits_for_init());
+    }
+
+    #[test]
+    fn invalid_values_fail() {
         for wrong in [
             "name = 1",
             "[log]\nlevel = 'loud'",
@@ -570,6 +573,7 @@ mod tests {
             "--initial-cluster=pd1=http://pd1:2380",
             "--data-dir=/data/pd1",
             "--log-file=/logs/pd1.log",
+            "--insecure",
         ];
         let (compose, remarks) = settings(&compose).unwrap();
         assert_eq!(compose.members.listen, ["http://0.0.0.0:2380"]);
@@ -585,6 +589,7 @@ mod tests {
             "--data-dir=/data",
             "--initial-cluster=pd-10.0.0.1-2379=http://10.0.0.1:2380",
             "--log-file=/logs/pd.log",
+            "--insecure",
         ];
         settings(&tiup).unwrap();
         for (given, level) in [

@@ -58,6 +58,11 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT")]
     api_addr: Option<String>,
 
+    /// Allow addresses beyond loopback without TLS; every program that reaches one can then read
+    /// and change all data
+    #[arg(long)]
+    insecure: bool,
+
     /// Path of the data directory [default: ./tikv-data]
     #[arg(short = 's', long, visible_alias = "store", value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -87,7 +92,7 @@ pub(crate) struct Flags {
     join: Vec<String>,
 
     /// Comma-separated PD addresses, or NAME=URL, of the servers that form the cluster; the same on
-    /// every server and at every start
+    /// every server and at every start. `tikv-ctl init` founds the cluster
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -96,8 +101,8 @@ pub(crate) struct Flags {
     )]
     initial_cluster: Vec<String>,
 
-    /// Found the cluster of --initial-cluster only after `tikv-ctl init`, so that servers that have
-    /// all lost their disks do not serve an empty one
+    /// Found a cluster only on `tikv-ctl init`, even as a single server on loopback; every other
+    /// server does so anyway
     #[arg(long, conflicts_with = "pd_endpoints")]
     wait_for_init: bool,
 
@@ -170,6 +175,7 @@ impl Flags {
     pub(crate) fn apply(self, config: &mut Config) {
         set(&mut config.api.addr, self.api_addr);
         config.server.wait_for_init |= self.wait_for_init;
+        config.security.insecure |= self.insecure;
         set(&mut config.log.level, self.log_level);
         set(&mut config.log.file.filename, self.log_file);
         set(&mut config.server.addr, self.addr);
@@ -317,6 +323,7 @@ mod tests {
             "--advertise-addr=tikv1:20160",
             "--status-addr=0.0.0.0:20180",
             "--pd=pd1:2379",
+            "--insecure",
         ]);
         assert_eq!(config.validate(), []);
         assert_eq!(config.server.advertised_status(), "");

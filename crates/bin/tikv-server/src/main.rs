@@ -69,7 +69,7 @@ fn main() {
 
 /// Prints a line to the terminal, separately from the log. Write errors are ignored.
 fn print_line(to: &mut impl std::io::Write, text: &str) {
-    let _ = writeln!(to, "{text}");
+    let _ = writeln!(to, "{}", logger::printable_lines(text));
     let _ = to.flush();
 }
 

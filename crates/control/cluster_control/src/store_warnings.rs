@@ -30,6 +30,9 @@ pub struct StoreWarnings {
     /// Whether a negative `gc.ratio-threshold` has stopped the store's GC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_gc_paused: bool,
+    /// Whether the store's server serves plain text beyond loopback.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_insecure: bool,
     /// `None` if the store has never encrypted its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionStatus>,

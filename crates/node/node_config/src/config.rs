@@ -210,19 +210,19 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Invalid`] with every value that does not parse. Ranges are left to
-    /// [`validate`](Self::validate).
+    /// Returns [`Error::Invalid`] with every unknown key, and every value that does not parse.
+    /// Ranges are left to [`validate`](Self::validate).
     ///
     /// # Examples
     ///
     /// ```
     /// use node_config::Config;
     ///
-    /// let loaded = Config::from_toml("[server]\naddr = '127.0.0.1:20161'\nno-such-key = 1")?;
+    /// let loaded = Config::from_toml("[server]\naddr = '127.0.0.1:20161'")?;
     /// assert_eq!(loaded.config.server.addr, "127.0.0.1:20161");
     ///
-    /// // An unknown key is a warning, so that a file of TiKV loads.
-    /// assert!(loaded.warnings.iter().any(|warning| warning.contains("no-such-key")));
+    /// let error = Config::from_toml("storage.data_dir = '/data'").unwrap_err();
+    /// assert!(error.to_string().contains("did you mean storage.data-dir?"));
     /// # Ok::<(), node_config::Error>(())
     /// ```
     pub fn from_toml(text: &str) -> Result<Loaded> {
@@ -292,6 +292,7 @@ impl Config {
         self.rocksdb.validate(&self.storage, &mut problems);
         self.security.validate(&mut problems);
         memory::validate(self, &mut problems);
+        self.validate_exposure(&mut problems);
 
         // The remaining rules concern keys of several sections.
         let message = self.server.max_grpc_recv_msg_len;
@@ -315,8 +316,8 @@ impl Config {
             problems.push(Problem::new(key, &cache.to_string(), allowed));
         }
 
-        if self.server.wait_for_init && self.pd.initial_cluster.is_empty() {
-            let allowed = "has no effect without `pd.initial-cluster`";
+        if self.server.wait_for_init && !self.pd.endpoints.is_empty() {
+            let allowed = "needs an embedded PD; with `pd.endpoints`, pass it to pd-server";
             problems.push(Problem::new("server.wait-for-init", "true", allowed));
         }
 

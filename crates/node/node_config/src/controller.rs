@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 use crate::file::write_keys;
-use crate::load::nearest_key;
 use crate::tikv::own_name;
 use crate::{Config, Error, Problem, Result};
 
@@ -223,11 +222,8 @@ fn typed(
     value: &Json,
 ) -> std::result::Result<ConfigValue, String> {
     let Some(now) = known.get(key) else {
-        let names = known.keys().map(String::as_str);
-        return Err(match nearest_key(key, names) {
-            Some(near) => format!("no such key, did you mean {near}?"),
-            None => "no such key".to_owned(),
-        });
+        let names = Vec::from_iter(known.keys().map(String::as_str));
+        return Err(online_config::no_such_key(key, &names));
     };
     if !state.is_handled(key) {
         return Err("cannot be changed while the server runs".to_owned());

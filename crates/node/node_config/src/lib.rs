@@ -8,6 +8,7 @@ mod checks;
 mod config;
 mod controller;
 mod error;
+mod exposure;
 mod file;
 mod gc;
 mod info;

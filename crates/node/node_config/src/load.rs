@@ -1,10 +1,12 @@
 //! Parses TOML text into a configuration, one key at a time.
 //!
 //! Each key of the file is applied to the defaults separately. This finds every invalid value, not
-//! only the first, and reports each with its full key, its value and what was expected. Unknown
-//! keys are warnings, because a file written for TiKV should start this server (see `tikv`). Keys
-//! that request an unsupported guarantee, such as another engine, are rejected instead of ignored.
-//! So is a near miss of a security key.
+//! only the first, and reports each with its full key, its value and what was expected.
+//!
+//! An unknown key is an error: the server would otherwise run with the default of the key that was
+//! meant, on another directory or as a cluster of its own. A key of TiKV is only a warning, so that
+//! a file written for TiKV starts this server (see `tikv`), unless it requests an unsupported
+//! guarantee, such as another engine.
 
 use std::path::Path;
 
@@ -33,15 +35,12 @@ const FREE_TABLES: &[&str] = &[
     "security.encryption.previous-master-key",
 ];
 
-/// The keys outside `[security]` that guard the server.
-const OTHER_GUARDS: &[&str] = &["backup.allowed-storage"];
-
 /// A configuration loaded from a file, with the warnings about that file.
 #[derive(Debug)]
 pub struct Loaded {
     /// The defaults, overridden by the file's values.
     pub config: Config,
-    /// One line for each unknown key and for each value that was adjusted or ignored.
+    /// The values that were adjusted, and the keys of TiKV that have no effect.
     pub warnings: Vec<String>,
 }
 
@@ -62,11 +61,12 @@ pub(crate) fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
     let defaults = Table::try_from(Config::default())
         .map_err(|error| vec![Problem::new("(defaults)", "(built in)", error.to_string())])?;
     let known = leaves(&defaults);
+    let names: Vec<&str> = known.iter().map(|(name, _)| name.as_str()).collect();
 
     let mut accepted = defaults.clone();
     let mut warnings = Vec::new();
     let mut problems = Vec::new();
-    let mut unknown = Vec::new();
+    let mut keys_of_tikv = Vec::new();
     for (key, value) in tikv::renamed(leaves(&file), &mut warnings) {
         if !is_known(&key, &value, &known)
             && let Some(reason) = rejection(&key, &value)
@@ -84,15 +84,15 @@ pub(crate) fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
             }
         } else if is_rejectable(&key) {
             continue;
-        } else if let Some(meant) = mistaken_guard(&key, &known) {
-            let reason = format!("no such key, did you mean {meant}?");
-            problems.push(Problem::new(&key, &shown(&value), reason));
+        } else if tikv::is_key_of_tikv(&key) {
+            keys_of_tikv.push(key);
         } else {
-            unknown.push(key);
+            let reason = tikv::no_such_key(&key, &names);
+            problems.push(Problem::new(&key, &shown(&value), reason));
         }
     }
-    let names: Vec<&str> = known.iter().map(|(name, _)| name.as_str()).collect();
-    warnings.extend(tikv::without_effect(&unknown, &names));
+
+    warnings.extend(tikv::without_effect(&keys_of_tikv, &names));
     if !problems.is_empty() {
         return Err(problems);
     }
@@ -149,17 +149,6 @@ fn is_known(key: &str, value: &Value, known: &[(String, Value)]) -> bool {
     })
 }
 
-/// Returns the security key that the unknown `key` is a near miss of.
-fn mistaken_guard<'a>(key: &str, known: &'a [(String, Value)]) -> Option<&'a str> {
-    if tikv::is_key_of_tikv(key) {
-        return None;
-    }
-
-    let is_guard = |name: &&str| name.starts_with("security.") || OTHER_GUARDS.contains(name);
-    let guards = Vec::from_iter(known.iter().map(|(name, _)| name.as_str()).filter(is_guard));
-    security::near_miss(key, &guards)
-}
-
 fn rejection(key: &str, value: &Value) -> Option<String> {
     REJECTED.iter().find_map(|(name, harmless, reason)| {
         let is_requested = *harmless != Some(shown(value).trim_matches('"'));
@@ -169,15 +158,6 @@ fn rejection(key: &str, value: &Value) -> Option<String> {
 
 fn is_rejectable(key: &str) -> bool {
     REJECTED.iter().any(|(name, _, _)| *name == key)
-}
-
-/// Returns the known key that `key` is most likely a misspelling of.
-pub(crate) fn nearest_key<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    known
-        .map(|name| (strsim::damerau_levenshtein(name, key), name))
-        .min()
-        .filter(|(distance, name)| *distance <= name.len().max(key.len()) / 3)
-        .map(|(_, name)| name)
 }
 
 /// Formats a value for an error message, truncated if it is long.

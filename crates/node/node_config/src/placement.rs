@@ -22,7 +22,7 @@ pub struct PdConfig {
     pub join: Vec<String>,
     /// The servers that form a new cluster, each as `host:port` of its PD (for clients or for
     /// members) or, as in PD, `NAME=URL`. Give every server the same list, at every start. They
-    /// found the cluster once all of them run; if it exists, an empty server joins it.
+    /// found the cluster on `tikv-ctl init`; if it exists, an empty server joins it.
     pub initial_cluster: Vec<String>,
     /// The embedded PD, which this server runs when `endpoints` is empty.
     pub embedded: EmbeddedPdConfig,

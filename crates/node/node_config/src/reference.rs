@@ -35,9 +35,9 @@ pub fn text() -> String {
          edit.\n\n\
          `tikv-server --config FILE` reads TOML. Every key is optional, and is listed with its \
          default. Sizes are written as \
-         `\"8MiB\"`, durations as `\"1m30s\"`. A key that is not listed here is reported as a \
-         warning; an invalid value stops the server with the key, the value and what is \
-         allowed. `--config-check` only checks.\n\n\
+         `\"8MiB\"`, durations as `\"1m30s\"`. A key that is not listed here stops the server, \
+         unless it is one of TiKV's. So does an invalid value, with the key, the value and what \
+         is allowed. `--config-check` only checks.\n\n\
          Keys marked *changes online* can be changed while the server runs, with `POST /config` \
          on the [status server](status-server.md). All others are read at startup.\n",
     );

@@ -14,8 +14,13 @@ pub struct SecurityConfig {
     /// TLS certificates and allowed clients.
     #[serde(flatten)]
     pub tls: security::Config,
+    /// Whether the server may listen beyond loopback without TLS. Every program that reaches one of
+    /// its ports can then read and change all data, and `tikv-ctl status` says so. It has no effect
+    /// with TLS.
+    pub insecure: bool,
     /// Redaction of keys and values in the log: `false` prints them, `true` replaces them with `?`,
-    /// and `"marker"` encloses them in markers.
+    /// and `"marker"` encloses them in markers. `"auto"` is `true` with encryption at rest, and
+    /// else `false`.
     #[schemars(with = "serde_json::Value")]
     pub redact_info_log: RedactInfoLog,
     /// Common names or subject alternative names in the certificates of the other stores and PD
@@ -46,12 +51,18 @@ pub enum RedactName {
     Off,
     /// Encloses keys and values in markers.
     Marker,
+    /// Like `true` on a server that encrypts its data, and else like `false`.
+    Auto,
 }
 
 impl TryFrom<String> for RedactName {
     type Error = logger::InvalidRedactMode;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
+        if text.eq_ignore_ascii_case("auto") {
+            return Ok(RedactName::Auto);
+        }
+
         Ok(match text.parse()? {
             logger::RedactMode::Off => RedactName::Off,
             logger::RedactMode::On => RedactName::On,
@@ -62,7 +73,7 @@ impl TryFrom<String> for RedactName {
 
 impl Default for RedactInfoLog {
     fn default() -> Self {
-        RedactInfoLog::Switch(false)
+        RedactInfoLog::Mode(RedactName::Auto)
     }
 }
 
@@ -94,6 +105,11 @@ impl SecurityConfig {
                 logger::RedactMode::On
             }
             RedactInfoLog::Mode(RedactName::Marker) => logger::RedactMode::Marker,
+            // The log is a plain file, and would show what the encryption hides.
+            RedactInfoLog::Mode(RedactName::Auto) if self.encryption.is_enabled() => {
+                logger::RedactMode::On
+            }
+            RedactInfoLog::Mode(RedactName::Auto) => logger::RedactMode::Off,
         }
     }
 }

@@ -93,8 +93,8 @@ pub struct ServerConfig {
     /// cannot be reached, and without store liveness. Turn it off if these messages must stay on
     /// the gRPC port, for example because a tunnel encrypts only that one.
     pub enable_links: bool,
-    /// Whether the servers of `pd.initial-cluster` found their cluster only after `tikv-ctl init`.
-    /// Set it on all of them, so that they do not serve an empty cluster if all lose their disks.
+    /// Whether a single server on loopback founds its cluster only on `tikv-ctl init`, so that it
+    /// serves no empty cluster if its disk is missing. Every other server does so anyway.
     pub wait_for_init: bool,
 }
 

@@ -4,15 +4,18 @@
 //! None of these prevents startup unless a guarantee would be lost, and each adjustment logs one
 //! warning. A key that both servers have never changes its meaning.
 
+mod rare_keys;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use online_config::ReadableSize;
 use toml::{Table, Value};
 
+use self::rare_keys::RARE_KEYS;
 use crate::Config;
 use crate::config::MESSAGE_OVERHEAD;
-use crate::load::{leaves, nearest_key, shown};
+use crate::load::{leaves, shown};
 
 /// TiKV's keys with their defaults.
 const DEFAULTS: &str = include_str!("tikv.toml");
@@ -20,7 +23,10 @@ const DEFAULTS: &str = include_str!("tikv.toml");
 static KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
     // A test checks that it is valid TOML.
     let table: Table = toml::from_str(DEFAULTS).unwrap_or_default();
-    leaves(&table).into_iter().map(|(key, _)| key).collect()
+    let with_defaults = leaves(&table).into_iter().map(|(key, _)| key);
+    let rare = RARE_KEYS.iter().map(|key| (*key).to_owned());
+
+    with_defaults.chain(rare).collect()
 });
 
 /// Deprecated key names, each with the name that overrides it.
@@ -228,63 +234,58 @@ pub(crate) fn reconcile(config: &mut Config, notes: &mut Vec<String>) {
     }
 }
 
-/// Returns one warning for each unknown key, and one for each section with TiKV keys that have no
-/// effect here. `known` lists this server's keys.
-pub(crate) fn without_effect(unknown: &[String], known: &[&str]) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut of_tikv: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for key in unknown {
-        match part_of_tikv(key, known) {
-            Some(part) => {
-                let section = part.split('.').next().unwrap_or(part);
-                let parts = of_tikv.entry(section).or_default();
-                if !parts.contains(&part) {
-                    parts.push(part);
-                }
-            }
-            None => lines.push(unknown_key(key, known)),
+/// Returns one warning for each section with keys of TiKV that have no effect here. `known` lists
+/// this server's keys.
+pub(crate) fn without_effect(keys_of_tikv: &[String], known: &[&str]) -> Vec<String> {
+    let mut parts_by_section: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+
+    for key in keys_of_tikv {
+        let part = missing_part(key, known);
+        let section = part.split('.').next().unwrap_or(part);
+
+        let parts = parts_by_section.entry(section).or_default();
+        if !parts.contains(&part) {
+            parts.push(part);
         }
     }
-    let sections = of_tikv
+
+    parts_by_section
         .values()
-        .map(|parts| format!("TiKV settings without effect here: {}", parts.join(", ")));
-    lines.extend(sections);
-    lines
+        .map(|parts| format!("TiKV settings without effect here: {}", parts.join(", ")))
+        .collect()
 }
 
-/// If `key` is a TiKV key, returns its outermost section that this server lacks, or else the key.
-fn part_of_tikv<'a>(key: &'a str, known: &[&str]) -> Option<&'a str> {
-    let is_under = |section: &str, name: &str| {
-        name.strip_prefix(section)
-            .is_some_and(|rest| rest.starts_with('.'))
+/// Returns the outermost section of `key` that this server lacks, or else the key.
+fn missing_part<'a>(key: &'a str, known: &[&str]) -> &'a str {
+    let is_missing = |section: &&str| {
+        let prefix = format!("{section}.");
+        !known.iter().any(|name| name.starts_with(&prefix))
     };
-    let ends = key.match_indices('.').map(|(end, _)| end);
-    let missing = ends.map(|end| &key[..end]).find(|section| {
-        !known.iter().any(|name| is_under(section, name))
-            && KEYS.iter().any(|name| is_under(section, name))
-    });
-    missing.or_else(|| is_key_of_tikv(key).then_some(key))
+
+    let mut sections = key.match_indices('.').map(|(end, _)| &key[..end]);
+    sections.find(is_missing).unwrap_or(key)
 }
 
-/// All column families of an engine have the same keys, which `KEYS` lists only for `defaultcf`.
+/// Returns whether TiKV has `key`.
 pub(crate) fn is_key_of_tikv(key: &str) -> bool {
-    let of_family = key.rsplit_once('.').and_then(|(family, name)| {
-        let engine = family.strip_suffix("cf")?.rsplit_once('.')?.0;
-        Some(format!("{engine}.defaultcf.{name}"))
-    });
-    KEYS.iter()
-        .any(|name| name == key || Some(name) == of_family.as_ref())
+    // TiKV's two RocksDBs and all their column families have the same keys, which are listed once.
+    let mut listed_key = match key.strip_prefix("raftdb.") {
+        Some(name) => format!("rocksdb.{name}"),
+        None => key.to_owned(),
+    };
+    for family in [".lockcf.", ".raftcf.", ".writecf."] {
+        listed_key = listed_key.replace(family, ".defaultcf.");
+    }
+
+    KEYS.contains(&listed_key)
 }
 
-fn unknown_key(key: &str, known: &[&str]) -> String {
-    let of_both = known.iter().copied().chain(KEYS.iter().map(String::as_str));
-    match nearest_key(key, of_both) {
-        // Do not suggest a key that has no effect.
-        Some(name) if known.contains(&name) => {
-            format!("unknown configuration key {key}, did you mean {name}?")
-        }
-        _ => format!("unknown configuration key {key}"),
-    }
+/// Returns the error for a key that neither this server nor TiKV has.
+pub(crate) fn no_such_key(key: &str, known: &[&str]) -> String {
+    let of_tikv = KEYS.iter().map(String::as_str);
+    let of_both = Vec::from_iter(known.iter().copied().chain(of_tikv));
+
+    online_config::no_such_key(key, &of_both)
 }
 
 /// Parses an integer, or a size in bytes.

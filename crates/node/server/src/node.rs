@@ -103,7 +103,7 @@ impl NodeBuilder {
     /// so neither success nor failure could be reported safely. See [`on_fatal`](Self::on_fatal).
     pub fn new(config: Config) -> Self {
         let on_fatal: OnFatal = Arc::new(|reason: &str| {
-            tracing::error!(reason, "storage engine failed, aborting the process");
+            tracing::error!(reason, "fatal error, aborting the process");
             std::process::abort();
         });
 

@@ -151,6 +151,7 @@ pub fn start_heartbeats<E: KvEngine>(store: &StoreContext<'_, E>, sources: Heart
         registered: Some(sources.registered),
         feed_reports: sources.feed_reports,
         is_gc_paused,
+        is_insecure: store.config.is_insecure(),
         encryption: sources.encryption,
         usage: Some(UsageMeter::start(runtime.clock.clone())),
         cluster_file: Some(node.cluster_file.clone()),
@@ -194,6 +195,8 @@ pub(crate) struct Heartbeats<E: KvEngine> {
     pub(crate) feed_reports: FeedReports,
     /// Whether the configuration has stopped GC.
     pub(crate) is_gc_paused: Arc<AtomicBool>,
+    /// Whether the server serves plain text beyond loopback.
+    pub(crate) is_insecure: bool,
     /// The keys of the data directory, if it has any.
     pub(crate) encryption: Option<Arc<DataEncryption>>,
     /// `None` if the process does more than run this store.
@@ -354,6 +357,7 @@ impl<E: KvEngine> Heartbeats<E> {
         StoreWarnings {
             feeds,
             is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
+            is_insecure: self.is_insecure,
             encryption: self.encryption.as_deref().map(DataEncryption::status),
             usage: self.usage.as_ref().and_then(UsageMeter::measure),
             floors: self.cluster_file.as_deref().map(pd_group::Host::floors),

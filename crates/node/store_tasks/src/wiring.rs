@@ -62,6 +62,7 @@ impl<E: KvEngine, F: KvFormat> PdWiring<'_, E, F> {
             registered: None,
             feed_reports: Arc::default(),
             is_gc_paused: Arc::default(),
+            is_insecure: config.is_insecure(),
             encryption: None,
             usage: None,
             cluster_file: None,

@@ -12,8 +12,9 @@
 //! A server that does not respond may have the data of a cluster. So wiped servers wait for it,
 //! even if they are a majority, and then join it.
 //!
-//! Servers that are all wiped cannot tell that from a first start. So they can be set to take these
-//! steps only while `tikv-ctl init` runs against one of them.
+//! Servers that are all wiped cannot tell that from a first start. So, with
+//! [`Options::waits_for_init`](crate::Options::waits_for_init), they take these steps only while
+//! `tikv-ctl init` runs against one of them.
 
 /// What an empty server does next.
 #[derive(Debug, PartialEq, Eq)]

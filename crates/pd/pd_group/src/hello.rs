@@ -41,6 +41,10 @@ pub(crate) struct Hello {
     pub(crate) is_low_on_space: bool,
     /// When the server's TLS certificate expires, in seconds since the Unix epoch.
     pub(crate) certificate_expires_at: Option<u64>,
+    /// Whether the server serves plain text beyond loopback.
+    pub(crate) is_insecure: bool,
+    /// Whether the server is a `pd-server` that does not encrypt its files.
+    pub(crate) is_plain: bool,
     /// See [`Host::generations`](crate::Host::generations).
     pub(crate) generations: BTreeMap<u64, u64>,
     /// The client URLs of all members that the server knows.
@@ -72,7 +76,7 @@ impl Hello {
         record
     }
 
-    fn advertises(&self, url: &str) -> bool {
+    pub(crate) fn advertises(&self, url: &str) -> bool {
         let mut own_urls = self.client_urls.iter().chain(&self.peer_urls);
 
         own_urls.any(|own_url| address(own_url) == address(url))
@@ -118,6 +122,8 @@ mod tests {
             "leads-in": 6,
             "is-low-on-space": true,
             "certificate-expires-at": 10,
+            "is-insecure": true,
+            "is-plain": true,
             "generations": {"4": 12},
             "member-urls": ["http://127.0.0.1:2379"],
             "vote": "http://127.0.0.1:2379",

@@ -5,6 +5,7 @@ mod announcement;
 mod channels;
 mod contacts;
 mod directory;
+mod displacement;
 mod fence;
 mod follower;
 mod force;
@@ -29,6 +30,7 @@ mod transfer_api;
 mod transport;
 mod watchdog;
 
+pub use cluster_control::encryption::Protection;
 pub use fence::FenceRequests;
 pub use member::{ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start, bootstrap};
 pub use member_dir::{check_metadata_exists, verify_member_log};

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use axum::Router;
+use access::FIRST_ADMIN;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use cluster_control::Floors;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
@@ -18,6 +19,7 @@ use kvproto::metapb::Store;
 use pd::{Error, Result};
 use pd_etcd::meta_store::{EngineMetaStore, MetaStore as _};
 use protobuf::Message as _;
+use security::{Caller, REJECTION_WORDS};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -41,11 +43,9 @@ pub(crate) fn routes<E: KvEngine>(roster: &Arc<Roster<E>>) -> Router {
     let force = |State(roster): State<Arc<Roster<E>>>, body: Bytes| async move {
         respond(force_new_cluster(&roster, &body).await)
     };
-    let init =
-        |State(roster): State<Arc<Roster<E>>>| async move { respond(allow_founding(&roster)) };
 
     Router::new()
-        .route("/pd/api/v1/admin/init", post(init))
+        .route("/pd/api/v1/admin/init", post(init::<E>))
         .route("/pd/api/v1/member/self", get(show))
         .route("/pd/api/v1/admin/unsafe/force-new-cluster", post(force))
         .merge(transfer_api::routes())
@@ -110,6 +110,32 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         "copy-id": copy_id,
         "fence": fence,
     }))
+}
+
+/// Handles `tikv-ctl init`. The request has a caller only with TLS.
+async fn init<E: KvEngine>(
+    State(roster): State<Arc<Roster<E>>>,
+    caller: Option<Extension<Caller>>,
+) -> Response {
+    // An empty server has no policy yet, so the gate has admitted every certificate.
+    if let Some(Extension(caller)) = caller
+        && roster.identity.cluster_id == 0
+        && !is_first_admin(&caller)
+    {
+        let reason = format!(
+            "{REJECTION_WORDS} {:?}: a new cluster enforces roles, so init needs a certificate \
+             named {FIRST_ADMIN}, or that of a node",
+            caller.name()
+        );
+        return (StatusCode::FORBIDDEN, axum::Json(reason)).into_response();
+    }
+
+    respond(allow_founding(&roster))
+}
+
+/// Returns whether `caller` may administer a new cluster.
+fn is_first_admin(caller: &Caller) -> bool {
+    caller.rights().is_node() || caller.names().iter().any(|name| name == FIRST_ADMIN)
 }
 
 fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {

@@ -29,10 +29,11 @@ use security::Recipient;
 use crate::channels::address;
 use crate::contacts::Contacts;
 use crate::directory::Identity;
+use crate::displacement::{founded_at, must_stop};
 use crate::hello::Hello;
 use crate::member::Quarantine;
 use crate::metadata::REGION;
-use crate::running::Local;
+use crate::running::{Interruption, Local};
 use crate::{fence, local_api, member, records};
 
 /// The Raft peer responds within this time unless its disk hangs.
@@ -162,6 +163,8 @@ impl<E: KvEngine> Roster<E> {
             leads_in: self.serving.lock().as_ref().map(|(term, _)| *term),
             is_low_on_space: self.local.is_low_on_space(),
             certificate_expires_at: self.local.channels.security.certificate_expires_at(),
+            is_insecure: self.local.is_insecure,
+            is_plain: self.local.is_plain,
             generations: self
                 .local
                 .host
@@ -204,18 +207,33 @@ impl<E: KvEngine> Roster<E> {
                 .lock()
                 .record_displaced(theirs.cluster_id, self.clock.now());
         } else if theirs.expects_member
-            // The upper half of a cluster id is the second of its creation.
-            && (1..=ours_id >> 32).contains(&(theirs.cluster_id >> 32))
-            && self.contacts.lock().record_displaced(theirs.cluster_id, self.clock.now())
+            && (1..=founded_at(ours_id)).contains(&founded_at(theirs.cluster_id))
         {
+            self.record_older_cluster(&ours, theirs);
+        }
+        ours
+    }
+
+    /// Handles the `Hello` of an older cluster that expects one of its members at this address.
+    fn record_older_cluster(&self, ours: &Hello, theirs: &Hello) {
+        let now = self.clock.now();
+        let is_first_visit = self
+            .contacts
+            .lock()
+            .record_displaced(theirs.cluster_id, now);
+
+        if is_first_visit {
             tracing::error!(
-                cluster_id = ours_id,
+                cluster_id = ours.cluster_id,
                 older_cluster_id = theirs.cluster_id,
                 members = ?theirs.member_urls,
                 "an older cluster has a PD member at this address; if this server has lost its data, stop it, and start it on a new data directory with --join and the address of another member"
             );
         }
-        ours
+
+        if must_stop(ours, theirs, self.local.waits_for_init) {
+            self.local.interrupt(Interruption::Displaced);
+        }
     }
 
     /// Records the `Hello` of a server of this cluster.

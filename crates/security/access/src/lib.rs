@@ -14,7 +14,7 @@ pub use denial::Denial;
 pub use etcd::{BARRIER_OWNERS_KEY, EtcdUse, POLICY_KEY};
 pub use grant::{Grant, KeyKind, Keyspace, Prefix};
 pub use keys::Keys;
-pub use policy::{Mode, Policy, PolicyError};
+pub use policy::{FIRST_ADMIN, Mode, Policy, PolicyError};
 pub use rights::{Decision, Rights, Roles};
 pub use role::{HttpRule, Need, Role};
 pub use rpcs::{Rule, rpc_rule, rpc_rules};

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::grant::{Grant, KeyKind};
 use crate::role::Role;
 
+/// The name that has the role `admin` in a new cluster.
+pub const FIRST_ADMIN: &str = "admin";
+
 /// Every server keeps the whole policy, and gets it in one message.
 const GRANTS_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 255;
@@ -77,6 +80,24 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Returns the policy of a new cluster: it is enforced, and only [`FIRST_ADMIN`] has a role.
+    #[must_use]
+    pub fn of_new_cluster() -> Policy {
+        let admin = Grant {
+            name: FIRST_ADMIN.to_owned(),
+            role: Role::Admin,
+            keyspace: None,
+            prefix: None,
+        };
+
+        Policy {
+            // Later than no policy, and earlier than any change.
+            revision: 1,
+            mode: Mode::Enforce,
+            grants: BTreeSet::from([admin]),
+        }
+    }
+
     /// Checks a policy that was changed, received or read from a disk.
     pub fn validate(&self) -> Result<(), PolicyError> {
         if self.grants.len() > GRANTS_MAX {

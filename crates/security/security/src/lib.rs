@@ -13,9 +13,9 @@ mod handle;
 mod http;
 mod http_client;
 mod link;
+mod loopback;
 mod material;
 mod names;
-mod near_miss;
 mod resolver;
 mod version_1;
 
@@ -32,6 +32,6 @@ pub use gate::{
 pub use handle::Security;
 pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer, identity_of};
 pub use link::{IncomingLink, LINK_PREFACE, LinkStream, begins_link, connect_link};
+pub use loopback::{PLAIN_TEXT_DANGER, is_loopback};
 pub use names::{AllowList, PeerNames};
-pub use near_miss::near_miss;
 pub use resolver::use_system_resolver;

@@ -107,7 +107,7 @@ fn starts_with_the_flags_of_deployment_tools() {
     let peers = [
         "--name=pd1",
         "--advertise-client-urls=http://127.0.0.1:0",
-        "--peer-urls=http://0.0.0.0:2380",
+        "--peer-urls=http://127.0.0.1:2380",
         "--advertise-peer-urls=http://pd1:2380",
         "--initial-cluster=pd1=http://pd1:2380",
     ];

@@ -52,6 +52,7 @@ fn keys_have_the_names_of_tikv() {
         [pd]
         endpoints = ["pd-0:2379", "http://pd-1:2379"]
         [security]
+        insecure = true
         redact-info-log = true
     "#;
     let Loaded { config, warnings } = loaded(text);
@@ -74,20 +75,27 @@ fn keys_have_the_names_of_tikv() {
 }
 
 #[test]
-fn unknown_key_warning_suggests_the_nearest_key() {
-    let Loaded { config, warnings } = loaded(
-        "[server]\nadvertize-addr = \"a:1\"\n[storage]\nscheduler-concurency = 7\n\
-         [something.else]\nentirely = 1\n",
-    );
-    assert_eq!(config, Config::default());
+fn every_unknown_key_is_an_error() {
+    let problems = rejected("server.advertize-addr = 'a:1'\nsomething.else.entirely = 1");
+    let lines = Vec::from_iter(problems.iter().map(ToString::to_string));
+
     assert_eq!(
-        warnings,
+        lines,
         [
-            "unknown configuration key server.advertize-addr, did you mean server.advertise-addr?",
-            "unknown configuration key something.else.entirely",
-            "unknown configuration key storage.scheduler-concurency, did you mean \
-             storage.scheduler-concurrency?",
+            "server.advertize-addr = \"a:1\": no such key, did you mean server.advertise-addr?",
+            "something.else.entirely = 1: no such key",
         ]
+    );
+}
+
+#[test]
+fn unknown_setting_of_pd_is_an_error() {
+    let problems = loaded("replication.max_replicas = 5").config.validate();
+
+    let reason = "no such key, did you mean replication.max-replicas?";
+    assert_eq!(
+        problems,
+        [Problem::new("replication.max_replicas", "5", reason)]
     );
 }
 
@@ -176,7 +184,7 @@ fn api_version_and_enable_ttl_select_the_format() {
 
 #[test]
 fn wildcard_address_is_not_advertised() {
-    let Loaded { config, .. } = loaded("[server]\naddr = \"0.0.0.0:20160\"\n");
+    let Loaded { config, .. } = loaded("security.insecure = true\nserver.addr = '0.0.0.0:20160'");
     let problems = config.validate();
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert_eq!(problems[0].key, "server.advertise-addr");
@@ -189,7 +197,8 @@ fn peer_port_needs_an_address_of_its_own_that_can_be_dialed() {
         ("peer-addr = '0.0.0.0:20170'", "server.advertise-peer-addr"),
         ("advertise-peer-addr = 'a:1'", "server.advertise-peer-addr"),
     ] {
-        let problems = loaded(&format!("[server]\n{setting}")).config.validate();
+        let text = format!("security.insecure = true\n[server]\n{setting}");
+        let problems = loaded(&text).config.validate();
         assert!(
             matches!(&problems[..], [it] if it.key == key),
             "{problems:?}"
@@ -318,6 +327,19 @@ fn master_keys_are_read_whole_and_survive_an_online_change() {
     );
 }
 
+#[test_case("plaintext", "" => logger::RedactMode::Off)]
+#[test_case("aes256-ctr", "" => logger::RedactMode::On)]
+#[test_case("aes256-ctr", "redact-info-log = false" => logger::RedactMode::Off)]
+fn encryption_redacts_the_log_by_default(method: &str, setting: &str) -> logger::RedactMode {
+    let text = format!("[security]\nencryption.data-encryption-method = '{method}'\n{setting}");
+
+    Config::from_toml(&text)
+        .unwrap()
+        .config
+        .security
+        .redact_mode()
+}
+
 #[test]
 fn cipher_needs_a_master_key() {
     let text = "security.encryption.data-encryption-method = 'aes128-ctr'";
@@ -326,6 +348,11 @@ fn cipher_needs_a_master_key() {
     assert_eq!(problems[0].key, "security.encryption.master-key.type");
 }
 
+#[test_case("pd.initial_cluster = ['a:1']", "pd.initial-cluster")]
+#[test_case("data_dir = '/data'", "storage.data-dir")]
+#[test_case("pd.wait-for-init = true", "server.wait-for-init")]
+#[test_case("pd.gc-life-time = '1h'", "pd.embedded.gc-life-time")]
+#[test_case("[raftdb]\ndata-dir = '/data'", "storage.data-dir")]
 #[test_case("[securty]\nca-path = 'a'", "security.ca-path")]
 #[test_case("security.cert-allowed-cns = ['a']", "security.cert-allowed-cn")]
 #[test_case("backup.allowed_storage = ['a']", "backup.allowed-storage")]
@@ -333,7 +360,7 @@ fn cipher_needs_a_master_key() {
     "[encryption]\ndata-encryption-method = 'aes128-ctr'",
     "security.encryption.data-encryption-method"
 )]
-fn near_miss_of_a_security_key_is_an_error(text: &str, meant: &str) {
+fn error_names_the_key_that_was_meant(text: &str, meant: &str) {
     let error = Config::from_toml(text).unwrap_err().to_string();
 
     assert!(error.contains(&format!("did you mean {meant}?")), "{error}");

@@ -67,9 +67,44 @@ fn tikv_key_is_not_reported_as_unknown() {
     ] {
         assert_eq!(warnings_of(text), [format!("{nothing}{part}")]);
     }
-    assert_eq!(
-        warnings_of("raftstore.messages-per-tikc = 5"),
-        ["unknown configuration key raftstore.messages-per-tikc"]
+}
+
+#[test]
+fn misspelt_key_of_tikv_is_rejected() {
+    for (text, meant) in [
+        (
+            "raftstore.messages-per-tikc = 5",
+            "raftstore.messages-per-tick",
+        ),
+        (
+            "rocksdb.defualtcf.num-levels = 5",
+            "rocksdb.defaultcf.num-levels",
+        ),
+    ] {
+        let problems = rejected(text);
+        assert!(problems.contains(meant), "{problems}");
+    }
+}
+
+#[test]
+fn rare_keys_of_tikv_are_accepted() {
+    let of_other_families = ["rocksdb.writecf.titan.level-merge", "raftdb.defaultcf.ttl"];
+
+    for key in RARE_KEYS.iter().chain(&of_other_families) {
+        let (config, warnings) = accepted(&format!("{key} = 1"));
+
+        assert_eq!(config, Config::default(), "{key}");
+        assert_eq!(warnings.len(), 1, "{key}");
+    }
+}
+
+#[test]
+fn files_of_tiup_and_of_the_tidb_operator_are_accepted() {
+    accepted(
+        "[rocksdb]\nmax-open-files = 256\n[raftdb]\nmax-open-files = 256\n\
+         [storage]\nreserve-space = 0\nreserve-raft-space = 0\n\
+         [readpool.storage]\nuse-unified-pool = false\n[server.labels]\nzone = 'a'\n\
+         [security]\nca-path = 'a'\ncert-path = 'b'\nkey-path = 'c'\ncert-allowed-cn = ['d']",
     );
 }
 
@@ -94,7 +129,10 @@ fn tikv_only_values_are_accepted() {
         ("rocksdb.lockcf.max-write-buffer-number = 0", 1),
         ("server.labels = { '$mode' = '1' }", 0),
         ("server.grpc-concurrency = 123", 1),
-        ("server.status-addr = '0.0.0.0:20180'", 0),
+        (
+            "server.status-addr = '0.0.0.0:20180'\nsecurity.insecure = true",
+            0,
+        ),
     ] {
         let (_, warnings) = accepted(text);
         assert_eq!(warnings.len(), lines, "{text}: {warnings:#?}");
@@ -107,7 +145,8 @@ fn accepted_values_keep_their_meaning() {
         "memory-usage-limit = '50%'\nstorage.block-cache.capacity = '25%'\n\
          server.max-grpc-send-msg-len = 10485760\nstorage.scheduler-concurrency = 4194304\n\
          pessimistic-txn.wait-for-lock-timeout = 3000\npessimistic-txn.wake-up-delay-duration = 30\n\
-         security.redact-info-log = 'MARKER'\nserver.status-addr = '0.0.0.0:20180'",
+         security.redact-info-log = 'MARKER'\nserver.status-addr = '0.0.0.0:20180'\n\
+         security.insecure = true",
     );
     let half = config.memory_usage_limit.0;
     assert!(half > 0 && config.storage.block_cache.capacity.0.abs_diff(half / 2) <= 1);

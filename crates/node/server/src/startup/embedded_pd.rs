@@ -67,7 +67,7 @@ impl EmbeddedPd<'_> {
             members_max: embedded.max_members,
             replaces_lost: true,
             initial_cluster: initial_members.map(|(_, addr)| self.url(addr)).collect(),
-            waits_for_init: self.startup.config.server.wait_for_init,
+            waits_for_init: self.startup.config.waits_for_init(),
             force_new_cluster: embedded.force_new_cluster,
             settings: self.startup.config.initial_pd_settings(),
             host: Some(node.cluster_file.clone()),

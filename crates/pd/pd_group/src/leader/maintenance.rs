@@ -93,6 +93,8 @@ impl<E: KvEngine> Leader<E> {
             let mut health = MemberHealth::new(member);
             health.is_voter = voters.contains(&id);
             health.certificate_expires_at = hello.and_then(|hello| hello.certificate_expires_at);
+            health.is_insecure = hello.is_some_and(|hello| hello.is_insecure);
+            health.is_plain = hello.is_some_and(|hello| hello.is_plain);
             health.is_reachable = hello.is_some();
             health.clock_ahead_ms =
                 hello.map_or(0, |it| it.unix_ms.wrapping_sub(cluster_ms).cast_signed());

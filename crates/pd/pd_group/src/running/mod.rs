@@ -6,6 +6,7 @@
 //! - From then on it is a member of a Raft group (`membership`).
 //! - A removed member exits, or if it is embedded, starts over without metadata.
 //! - A forced new cluster makes a server of any role standalone.
+//! - A server at the address of an older cluster's member [stops](crate::displacement).
 //! - An import makes a server without metadata standalone, behind a [fence](crate::fence).
 
 mod membership;
@@ -19,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_control::Floors;
+use cluster_control::encryption::Protection;
 use data_files::Obsolete;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
@@ -39,7 +41,7 @@ use crate::removed::Rejection;
 use crate::roster::Roster;
 use crate::server::{Host, Options};
 use crate::settings::OnlineSettings;
-use crate::{force, local_api, member_dir, records, startup_checks};
+use crate::{displacement, force, local_api, member_dir, records, startup_checks};
 
 /// A disk is almost full with less than this free, and less than a fifth of its capacity.
 const FREE_BYTES_MIN: u64 = 160 << 20;
@@ -61,10 +63,12 @@ pub(crate) struct Import {
     pub(crate) done: oneshot::Sender<Result<()>>,
 }
 
-/// A request that rewrites the metadata, and so must end the server's role first.
+/// An event that ends the server's role, whichever that is.
 pub(crate) enum Interruption {
     Force(Force),
     Import(Import),
+    /// An older cluster has a member at this server's address.
+    Displaced,
 }
 
 /// The state of a PD server that outlives its roles.
@@ -75,7 +79,11 @@ pub(crate) struct Local {
     /// See `founding`.
     pub(crate) vote: Mutex<Option<String>>,
     /// See [`Options::waits_for_init`].
-    waits_for_init: bool,
+    pub(crate) waits_for_init: bool,
+    /// Whether the server serves plain text beyond loopback.
+    pub(crate) is_insecure: bool,
+    /// Whether the server is a `pd-server` that does not encrypt its files.
+    pub(crate) is_plain: bool,
     /// When `tikv-ctl init` has last reached this process.
     init_received_at: Mutex<Option<Instant>>,
     pub(crate) host: Option<Arc<dyn Host>>,
@@ -97,12 +105,21 @@ pub(crate) struct Local {
 
 impl Local {
     fn new<E>(runtime: &Runtime, channels: Channels, options: &Options<E>) -> Arc<Local> {
+        let config = &options.config;
+        let mut listen_urls = config.client_urls.iter().chain(&options.listen_peer_urls);
+        let is_on_loopback = listen_urls.all(|url| security::is_loopback(url));
+
         Arc::new(Local {
             nonce: runtime.rng.u64(),
             runtime: runtime.clone(),
             channels: Arc::new(channels),
             vote: Mutex::default(),
             waits_for_init: options.waits_for_init,
+            is_insecure: !config.security.is_enabled() && !is_on_loopback,
+            is_plain: matches!(
+                options.protection,
+                Some(Protection::Plain | Protection::PlainByChoice)
+            ),
             init_received_at: Mutex::default(),
             host: options.host.clone(),
             configured: [&options.join[..], &options.initial_cluster].concat(),
@@ -259,6 +276,9 @@ impl<E: KvEngine> Running<E> {
     }
 
     async fn run_roles(&mut self) -> Result<()> {
+        let displacement_marker = self.file("displaced");
+        displacement::check(&displacement_marker, &self.options.config)?;
+
         let engine = self.options.engine.clone();
         if let Some(identity) = directory::identity(&engine)? {
             member_dir::check_owner(&self.options.folder, identity)?;
@@ -291,6 +311,12 @@ impl<E: KvEngine> Running<E> {
                 Exit::Interrupted(Interruption::Import(import)) => {
                     // The operator may have disconnected.
                     let _ = import.done.send(self.import(import.batch));
+                }
+                Exit::Interrupted(Interruption::Displaced) => {
+                    return Err(displacement::record(
+                        &displacement_marker,
+                        &self.options.config,
+                    ));
                 }
                 Exit::Rejected(reason) if self.local.is_embedded() => {
                     tracing::info!(%reason, "continuing without a PD member");

@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::Policy;
 use cluster_control::Error as CallError;
 use data_files::Obsolete;
 use engine_traits::KvEngine;
@@ -15,6 +16,7 @@ use futures::stream::FuturesUnordered;
 use kvproto::pdpb::GetMembersResponse;
 use pd::metrics::HAS_LEADER;
 use pd::{Backend, Error, Result};
+use security::Gate;
 
 use super::{Exit, Running};
 use crate::announcement::RETRY_INTERVAL;
@@ -44,10 +46,17 @@ pub(super) enum Search {
 impl<E: KvEngine> Running<E> {
     pub(super) async fn run_without_metadata(&mut self) -> Result<Exit> {
         let cluster_id = self.local.host_cluster_id().unwrap_or(0);
-        if cluster_id == 0 && self.local.configured.is_empty() {
-            return self.run_standalone().await;
-        }
         let may_found = cluster_id == 0;
+
+        if may_found && self.local.configured.is_empty() {
+            if !self.local.waits_for_init {
+                return self.run_standalone().await;
+            }
+
+            // `tikv-ctl init` must reach the server.
+            self.open_for_clients()?;
+        }
+
         if !self.options.defers_port || !self.local.is_embedded() || self.is_listed() {
             // The address may be in use by another server of this machine. That matters only if
             // this one is to be a member, which opens the port again.
@@ -71,7 +80,7 @@ impl<E: KvEngine> Running<E> {
         {
             Err(exit) => return Ok(exit),
             Ok(found) => match found? {
-                Search::Found => return self.run_standalone().await,
+                Search::Found => return self.found_cluster().await,
                 Search::Existing(known) => known,
             },
         };
@@ -107,6 +116,18 @@ impl<E: KvEngine> Running<E> {
         tracing::info!(cluster_id, member_id, "joining PD group");
         self.member_urls = roster.member_urls();
         Ok(Exit::NextRole)
+    }
+
+    /// Founds the cluster. With TLS, one that is founded on `tikv-ctl init` enforces roles from its
+    /// first request on. The other servers get the policy from this one.
+    async fn found_cluster(&mut self) -> Result<Exit> {
+        if self.local.waits_for_init {
+            let gate = Gate::of(&self.options.config.security);
+            gate.install(Policy::of_new_cluster())
+                .map_err(Error::Refused)?;
+        }
+
+        self.run_standalone().await
     }
 
     /// Returns whether the configured URLs name this server's client address literally.
@@ -231,13 +252,15 @@ impl<E: KvEngine> Running<E> {
                 let missing: Vec<_> = failures
                     .map(|(url, error)| format!("{url}: {error}"))
                     .collect();
+                let only_joins = !self.options.join.is_empty() && !self.is_listed();
                 let hint = match (wanted, roster.displaced_cluster()) {
+                    (0, None) if only_joins => "start a server of the cluster to join",
                     (0, None) if hello.awaits_init => {
                         "if this is a new cluster, and not one that has lost its data, run: tikv-ctl init; to replace TiKV's PD, run: tikv-ctl take-over"
                     }
                     (0, None) => "a new cluster needs all servers of its initial list",
                     (0, Some(_)) => {
-                        "servers of an existing cluster look for PD here; if its data is lost, run on them: tikv-ctl recover"
+                        "servers of an existing cluster look for PD here; join them with --join, or, if their PD has lost its quorum, run on them: tikv-ctl recover"
                     }
                     _ => "if all PD data is lost, run: tikv-ctl recover",
                 };
@@ -247,13 +270,17 @@ impl<E: KvEngine> Running<E> {
         }
     }
 
-    /// Takes part in founding a cluster, if the configured URLs include this server. Returns
-    /// whether it is the founder.
+    /// Takes part in founding a cluster, if the configured URLs include this server or there are
+    /// none. Returns whether it is the founder.
     fn take_part(
         &self,
         me: &Hello,
         responses: &BTreeMap<&String, cluster_control::Result<Hello>>,
     ) -> Result<bool> {
+        if self.local.configured.is_empty() {
+            return Ok(!me.awaits_init);
+        }
+
         let configured = BTreeSet::from_iter(&self.local.configured).into_iter();
         let (mut empty, mut missing) = (BTreeMap::new(), 0);
         for url in configured {

@@ -5,9 +5,28 @@ use pd_core::change::Change;
 use pd_core::state::PdState;
 use serde_json::Value;
 
+use super::known_settings;
 use super::placement_settings::has_effect;
 use super::settings::{self, Overrides};
 use crate::error::Error;
+
+/// The keys that upstream PD takes in these sections of its file, beside the settings of `/config`.
+/// Most are deprecated.
+const FILE_ONLY_KEYS: [&str; 13] = [
+    "schedule.affinity-schedule-limit",
+    "schedule.disable-location-replacement",
+    "schedule.disable-make-up-replica",
+    "schedule.disable-raft-learner",
+    "schedule.disable-remove-down-replica",
+    "schedule.disable-remove-extra-replica",
+    "schedule.disable-replace-offline-replica",
+    "schedule.schedulers",
+    "schedule.schedulers-payload",
+    "schedule.schedulers-v2",
+    "schedule.store-balance-rate",
+    "schedule.store-limit",
+    "schedule.store-limit-mode",
+];
 
 /// The validated settings of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,7 +37,7 @@ impl FileSettings {
     ///
     /// # Errors
     ///
-    /// Fails with the reason if the value is invalid.
+    /// Fails with the reason if upstream PD has no such key, or the value is invalid.
     fn insert(
         &mut self,
         section: &str,
@@ -27,12 +46,13 @@ impl FileSettings {
     ) -> Result<Option<String>, String> {
         let key = format!("{section}.{name}");
         if !has_effect(&key) {
-            let defaults = settings::effective(&Overrides::new());
-            let default = defaults.get(section).and_then(|table| table.get(name));
-            return Ok(Some(match default {
-                Some(_) => format!("{key} has no effect"),
-                None => format!("unknown key {key:?}"),
-            }));
+            let known = keys_of_pd();
+            if known.contains(&key) {
+                return Ok(Some(format!("{key} has no effect")));
+            }
+
+            let known = Vec::from_iter(known.iter().map(String::as_str));
+            return Err(online_config::no_such_key(&key, &known));
         }
 
         let requested = [(key, value)].into_iter().collect();
@@ -62,6 +82,23 @@ impl FileSettings {
         }
         (warnings, invalid)
     }
+}
+
+/// Returns the keys that upstream PD has in `[replication]` and `[schedule]`.
+fn keys_of_pd() -> Vec<String> {
+    let mut keys = Vec::from_iter(FILE_ONLY_KEYS.map(str::to_owned));
+
+    for (section, settings) in [
+        ("replication", known_settings::replication()),
+        ("schedule", known_settings::schedule()),
+    ] {
+        keys.extend(
+            settings
+                .iter()
+                .map(|(name, ..)| format!("{section}.{name}")),
+        );
+    }
+    keys
 }
 
 /// Plans storing the settings if the cluster is new. Otherwise returns the names of those that

@@ -204,6 +204,7 @@ impl Operator<'_> {
             server.discovery.clone_from(&initial_cluster);
             self.start(index)?;
         }
+        self.deployment.ctl(&["init"]).await?;
         self.wait_until_healthy().await?;
         for key in SPLIT_KEYS {
             let regions = self.deployment.ctl_list(&["regions", "--key", key]).await?;

@@ -238,7 +238,7 @@ fn a_wrong_configuration_is_named() {
     );
     let (accepted, said) = check("[storage]\ndata-dri = \"x\"\n");
     assert!(
-        accepted && said.contains("data-dri") && said.contains("data-dir"),
+        !accepted && said.contains("data-dri") && said.contains("data-dir"),
         "{said}"
     );
     let (accepted, said) = check("[storage\n");

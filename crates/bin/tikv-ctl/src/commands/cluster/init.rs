@@ -1,4 +1,4 @@
-//! `tikv-ctl init`: lets servers with `--wait-for-init` found their cluster.
+//! `tikv-ctl init`: lets empty servers found their cluster.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -8,6 +8,7 @@ use runtime::Clock;
 use serde_json::json;
 
 use crate::connect::pd_http::addr_of;
+use crate::connect::rejection::Cause;
 use crate::connect::status::{Request, Status};
 use crate::connect::survey::{self, PdSelf};
 use crate::flags::cluster::InitArgs;
@@ -48,6 +49,12 @@ pub(crate) async fn run(
         } else if !are_all_empty {
             "a server belongs to a cluster, whose PD has no leader".to_owned()
         } else if let Err(error) = allow_founding(target, &servers) {
+            // Waiting does not change the certificate.
+            if Cause::of(&error) == Cause::PermissionDenied {
+                progress.end();
+                return Err(error);
+            }
+
             format!("{error:#}")
         } else {
             has_allowed_founding = true;
@@ -111,6 +118,9 @@ fn allow_founding(target: &Target, servers: &BTreeMap<String, PdSelf>) -> anyhow
     for address in servers.keys() {
         match Status::new(target, address)?.send(&Request::Post(None), INIT_PATH) {
             Ok(Ok(_)) => is_accepted = true,
+            Ok(Err(rejection)) if rejection.cause == Cause::PermissionDenied && !is_accepted => {
+                return Err(rejection.into_error(address));
+            }
             Ok(Err(rejection)) => failures.push(format!("{address}: {rejection}")),
             Err(error) => failures.push(format!("{error:#}")),
         }

@@ -112,6 +112,7 @@ fn wiped_majority_founds_a_cluster_only_with_a_shorter_list_and_is_then_down() {
     let mut site = Site::new(0, 3);
     let flags = format!("--initial-cluster {}", site.pd_list(0..3));
     (0..3).for_each(|number| site.start(number, &flags));
+    site.run("init");
     site.until_healthy();
     site.write("1");
     site.until_healthy();
@@ -119,11 +120,13 @@ fn wiped_majority_founds_a_cluster_only_with_a_shorter_list_and_is_then_down() {
     site.kill(2);
     (0..2).for_each(|number| site.wipe(number));
     (0..2).for_each(|number| site.restart(number));
-    (0..2).for_each(|number| site.until_logged(number, "needs all servers of its initial list"));
+    (0..2).for_each(|number| site.until_logged(number, "waiting for other PD servers"));
+    site.fails("init --wait 3s", "no cluster serves yet");
 
     let shorter_list = format!("--initial-cluster {}", site.pd_list(0..2));
     (0..2).for_each(|number| site.kill(number));
     (0..2).for_each(|number| site.start(number, &shorter_list));
+    site.run("init");
     (0..2).for_each(|number| site.until_serving(number));
     site.restart(2);
     site.until_logged(2, "may have the only copy");
@@ -156,6 +159,7 @@ fn wiped_servers_found_no_cluster_while_a_store_of_the_old_one_looks_for_pd() {
     // All listed servers respond from here on, and are empty.
     site.start(new, &flags);
     site.until_logged(new, "waiting for other PD servers");
+    site.fails("init", "look for their PD at these addresses");
     for number in [member, new] {
         let (_, body) = site.http(&site.machines[number].pd, "GET /pd/api/v1/member/self", "");
         assert!(body.contains("\"cluster-id\":0"), "{body}");
