@@ -1,7 +1,9 @@
 # Three servers on one machine, for development. Their HTTP APIs are on the host's loopback, at the
 # ports 20280 to 20282, and the dashboard is at http://127.0.0.1:2379/dashboard/. TiKV clients must
 # run in a container on the same network, because they connect to the names that the servers
-# advertise.
+# advertise. Without TLS, every container on that network can read and change all data.
+#
+# After the first `up --detach`, found the cluster with `exec kv-0 tikv-ctl init`.
 
 name: tikv
 
@@ -22,13 +24,15 @@ x-server: &server
     test: [CMD, curl, --fail, --silent, "http://127.0.0.1:20180/ready"]
     interval: 5s
     timeout: 4s
-    start_period: 60s
+    # New servers are not ready until somebody runs `init`.
+    start_period: 1h
 
 services:
   kv-0:
     <<: *server
     command:
       - --data-dir=/var/lib/tikv/data
+      - --insecure
       - --initial-cluster=kv-0:2379,kv-1:2379,kv-2:2379
       - --addr=0.0.0.0:20160
       - --status-addr=0.0.0.0:20180
@@ -46,6 +50,7 @@ services:
     <<: *server
     command:
       - --data-dir=/var/lib/tikv/data
+      - --insecure
       - --initial-cluster=kv-0:2379,kv-1:2379,kv-2:2379
       - --addr=0.0.0.0:20160
       - --status-addr=0.0.0.0:20180
@@ -63,6 +68,7 @@ services:
     <<: *server
     command:
       - --data-dir=/var/lib/tikv/data
+      - --insecure
       - --initial-cluster=kv-0:2379,kv-1:2379,kv-2:2379
       - --addr=0.0.0.0:20160
       - --status-addr=0.0.0.0:20180

@@ -12,9 +12,9 @@ image:
 # The number of servers, at least 3. Before you lower it, decommission the servers that it removes.
 replicas: 3
 
-# Whether the installation runs a Job that founds the cluster. A tool that applies the output of
-# `helm template` installs every time, so turn this off there once the cluster runs.
-init: true
+# Runs the servers without TLS, so that every pod that reaches them can read and change all data.
+# The chart needs either this or tls.secretName.
+insecure: false
 
 # The volume of each server. Kubernetes rejects a change after the installation.
 storage:
@@ -55,8 +55,8 @@ api:
   serviceAnnotations: {}
 
 tls:
-  # A Secret with ca.crt, tls.crt and tls.key. It turns on mutual TLS on every port. Set it at the
-  # installation: servers with and without TLS cannot reach each other.
+  # A Secret with ca.crt, tls.crt and tls.key. It turns on mutual TLS on every port, and roles. Set
+  # it at the installation: servers with and without TLS cannot reach each other.
   secretName: ""
 
 encryption:
@@ -66,6 +66,11 @@ encryption:
   masterKey: ""
   # The entry that holds the former master key, during a rotation.
   previousMasterKey: ""
+
+# The places in object stores that the servers may use for backups, restores and logs, such as
+# [s3://BUCKET/PREFIX], or [https://HOST/BUCKET/PREFIX] at another endpoint.
+# Each url below needs one.
+allowedStorage: []
 
 backup:
   # A cron schedule, such as "0 3 * * *". It turns on full backups, to either url or claimName.

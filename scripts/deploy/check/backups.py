@@ -8,7 +8,7 @@ from commands import CHART, report, require, run, try_run, wait_until
 from control_plane import NAMESPACE_PATH
 from kubelet import Kubelet
 from load import Load
-from release import ctl, uninstall, wait_until_healthy
+from release import ctl, found_cluster, uninstall, wait_until_healthy
 
 CLAIMS_PATH = f"{NAMESPACE_PATH}/persistentvolumeclaims"
 CLAIM = "backups"
@@ -46,7 +46,9 @@ def restore(kubelet: Kubelet, load: Load, before_backup: dict[str, str]) -> None
     """Deletes the cluster and its volumes. A new one gets the backup, and then the log."""
     uninstall(kubelet)
     run("helm", "install", "kv", CHART, "--set", "tls.secretName=kv-tls")
+    found_cluster(kubelet)
     wait_until_healthy(kubelet, servers=3)
+    ctl(kubelet, "access", "grant", "app", "write")
 
     manual.follow(kubelet, "Restoring")
     load.read_back(before_backup)

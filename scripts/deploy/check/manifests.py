@@ -6,16 +6,21 @@ from pathlib import Path
 
 from commands import CHART, report, require, run, try_run
 
-TLS = ["", "tls.secretName=tls"]
+INSECURE = "insecure=true"
+
+TLS = [INSECURE, "tls.secretName=tls"]
 ENCRYPTION = ["", "encryption.secretName=keys,encryption.previousMasterKey=old.key"]
 BACKUP = [
     "",
     "backup.schedule=@daily,backup.claimName=backups,backup.keySecretName=key",
-    "backup.schedule=@daily,backup.url=s3://b/p?region=r,backup.credentialsSecretName=s3",
+    "backup.schedule=@daily,backup.url=s3://b/p?region=r,backup.credentialsSecretName=s3,"
+    "backup.keySecretName=key,allowedStorage={s3://b/p}",
 ]
 
 # The values that take a branch of a template which the combinations above do not.
 OTHER_VALUES = [
+    INSECURE,
+    "allowedStorage={s3://b}",
     "api.allowedHosts={kv.example.com}",
     "api.serviceAnnotations.example=a",
     "api.serviceType=LoadBalancer",
@@ -54,15 +59,22 @@ OTHER_VALUES = [
 ]
 
 # The name of a label may have dots. It cannot be combined with `spread.zoneLabels`.
-STORE_LABEL = r"config.server.labels.example\.com/rack=r1"
+STORE_LABEL = rf"{INSECURE},config.server.labels.example\.com/rack=r1"
 
-# Wrong values, and a part of the error for each.
+# The chart itself allows the servers to write to this claim.
+LOG_ON_CLAIM = f"{INSECURE},logBackup.name=log,logBackup.claimName=backups"
+
+# Wrong values, and a part of the error for each. They override `INSECURE`.
 REJECTED = {
     "replica=5": "replica",
     "replicas=2": "replicas",
     "tls.secret=tls": "secret",
     "spread.zones=always": "zones",
-    "tls.secretName=tls,api.allowedHosts={kv.example.com}": "no effect with TLS",
+    "insecure=false": "set tls.secretName",
+    "tls.secretName=tls": "insecure has no effect",
+    "insecure=false,tls.secretName=tls,api.allowedHosts={kv.example.com}": "no effect with TLS",
+    "logBackup.name=log,logBackup.url=s3://b": "allowedStorage",
+    "encryption.secretName=keys,backup.schedule=@daily,backup.claimName=c": "in plain text",
     "encryption.masterKey=next.key": "no effect without encryption.secretName",
     "backup.claimName=backups": "no effect without backup.schedule",
     "backup.schedule=@daily": "exactly one of",
@@ -87,7 +99,7 @@ REJECTED = {
 def check() -> None:
     combinations = itertools.product(TLS, ENCRYPTION, BACKUP)
     accepted = [",".join(filter(None, combination)) for combination in combinations]
-    accepted += [",".join(OTHER_VALUES), STORE_LABEL]
+    accepted += [",".join(OTHER_VALUES), STORE_LABEL, LOG_ON_CLAIM]
 
     for values in accepted:
         run("helm", "lint", "--strict", CHART, "--set", values)
@@ -100,7 +112,7 @@ def check() -> None:
         check_server_config(values)
 
     for values, expected_error in REJECTED.items():
-        result = try_run("helm", "template", "kv", CHART, "--set", values)
+        result = try_run("helm", "template", "kv", CHART, "--set", INSECURE, "--set", values)
         require(result.returncode != 0, f"the chart accepts {values}")
         require(expected_error in result.stderr, f"{values} fails otherwise: {result.stderr}")
 
@@ -112,11 +124,15 @@ def check() -> None:
 
 def check_notes() -> None:
     exposed = "api.serviceType=LoadBalancer"
-    expected_warnings = {"": False, exposed: True, f"{exposed},tls.secretName=tls": False}
+    expected_warnings = {
+        INSECURE: False,
+        f"{exposed},{INSECURE}": True,
+        f"{exposed},tls.secretName=tls": False,
+    }
 
     for values, is_expected in expected_warnings.items():
         notes = run("helm", "install", "kv", CHART, "--dry-run=client", "--set", values)
-        require(("WARNING" in notes) == is_expected, f"wrong warnings with {values or 'defaults'}")
+        require(("WARNING" in notes) == is_expected, f"wrong warnings with {values}")
 
 
 def check_pod_monitor() -> None:

@@ -25,6 +25,8 @@ def install(
         if command[:2] == ["helm", "install"]:
             run(*command, *further_flags)
             start_in_order(kubelet, start_order)
+        elif command[-2:] == [CTL, "init"]:
+            found_cluster(kubelet)
         elif command[-2:] == [CTL, "status"]:
             # The pods of a new cluster may be ready before each region has all its replicas.
             wait_until_healthy(kubelet, servers=3)
@@ -33,6 +35,11 @@ def install(
             manual.execute(kubelet, command)
 
     wait_until_healthy(kubelet, servers=3)
+
+
+def found_cluster(kubelet: Kubelet) -> None:
+    wait_until_started(kubelet, "kv-0")
+    ctl(kubelet, "init")
 
 
 def start_in_order(kubelet: Kubelet, pod_names: list[str]) -> None:
@@ -47,6 +54,10 @@ def start_in_order(kubelet: Kubelet, pod_names: list[str]) -> None:
 
 def start_held_pod(kubelet: Kubelet, name: str) -> None:
     kubelet.held.remove(name)
+    wait_until_started(kubelet, name)
+
+
+def wait_until_started(kubelet: Kubelet, name: str) -> None:
     wait_until(f"{name} runs", lambda: name in kubelet.pods)
     wait_until(f"{name} has started", lambda: kubelet.pods[name].has_passed_startup_probe)
 

@@ -30,11 +30,12 @@ from sandbox import IpFamily
 USER_ID = 10001
 MEMORY_LIMIT_BYTES = 4 << 30
 
+JOBS_PATH = "/apis/batch/v1/namespaces/default/jobs"
 SERVERS = "app.kubernetes.io/component=server"
 
 
 def check_plain(kubelet: Kubelet) -> None:
-    """The default values: the names of the API, a misspelt key, and outages of all servers."""
+    """Without TLS: the names of the API, a misspelt key, and outages of all servers."""
     install(kubelet, "Installing", start_order=["kv-1", "kv-2", "kv-0"], further_flags=[])
     client = ApiClient(kubelet.services)
     load = Load(client)
@@ -53,6 +54,8 @@ def check_plain(kubelet: Kubelet) -> None:
     load.stop_and_read_back()
 
     lose_all_volumes(kubelet)
+    run("helm", "rollback", "kv", "1")
+    require(not kubelet.control_plane.items(JOBS_PATH), "a rollback has started a Job")
     report("plain: servers without any data found no second cluster")
     uninstall(kubelet)
 

@@ -14,6 +14,7 @@ security.ca-path = "/etc/tikv-tls/ca.crt"
 security.cert-path = "/etc/tikv-tls/tls.crt"
 security.key-path = "/etc/tikv-tls/tls.key"
 {{- else }}
+security.insecure = true
 api.allowed-hosts = {{ concat $serviceNames .Values.api.allowedHosts | toJson }}
 {{- end }}
 
@@ -29,6 +30,14 @@ security.encryption.master-key.path = "/etc/tikv-keys/{{ .masterKey | default "m
 security.encryption.previous-master-key.type = "file"
 security.encryption.previous-master-key.path = "/etc/tikv-keys/{{ .previousMasterKey }}"
 {{- end }}
+{{- end }}
+
+{{- $allowedStorage := .Values.allowedStorage }}
+{{- if .Values.logBackup.claimName }}
+{{- $allowedStorage = append $allowedStorage "/backups" }}
+{{- end }}
+{{- with $allowedStorage }}
+backup.allowed-storage = {{ toJson . }}
 {{- end }}
 
 {{- if .Values.spread.zoneLabels }}

@@ -23,7 +23,7 @@ files/check-config: |
   fi
   {{- end }}
 
-  # An unknown key is only a warning, so any other output counts as an error.
+  # A key of TiKV without effect is only a warning, so any other output counts as an error.
   verdict="the configuration is fine"
   report=$(tikv-server --config /etc/tikv/tikv.toml --config-check 2>&1)
 

@@ -86,8 +86,6 @@ spec:
             # The root of the volume belongs to root, and may have lost+found.
             - --data-dir=/var/lib/tikv/data
             - --initial-cluster={{ include "tikv.pdAddresses" . }}
-            # Servers that have all lost their volumes must not serve an empty cluster.
-            - --wait-for-init
             - --addr={{ $anyAddress }}:20160
             - --status-addr={{ $anyAddress }}:20180
             - --pd-addr={{ $anyAddress }}:2379

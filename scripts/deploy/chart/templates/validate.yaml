@@ -10,6 +10,14 @@
   {{- fail "the release name must start with a letter, have no dot, and at most 45 characters" }}
 {{- end }}
 
+{{- if not (or .Values.tls.secretName .Values.insecure) }}
+  {{- fail "without TLS, every pod that reaches the servers could read and change all data: set tls.secretName, or accept that with insecure=true" }}
+{{- end }}
+
+{{- if and .Values.tls.secretName .Values.insecure }}
+  {{- fail "insecure has no effect with TLS" }}
+{{- end }}
+
 {{- if and .Values.tls.secretName .Values.api.allowedHosts }}
   {{- fail "api.allowedHosts has no effect with TLS: put the names into the certificate" }}
 {{- end }}
@@ -37,6 +45,10 @@
 
   {{- if and $values.credentialsSecretName (not $values.url) }}
     {{- fail (printf "%s.credentialsSecretName has no effect without %s.url" $table $table) }}
+  {{- end }}
+
+  {{- if and $values.url (not $.Values.allowedStorage) }}
+    {{- fail (printf "the servers would reject %s.url: list its bucket in allowedStorage" $table) }}
   {{- end }}
 {{- end }}
 
@@ -78,11 +90,11 @@
 
 {{- /* The chart's flags would override most of these keys, and its probes depend on the rest. */}}
 {{- $chartKeys := list
-  "api.addr" "api.allowed-hosts"
+  "api.addr" "api.allowed-hosts" "backup.allowed-storage"
   "pd.endpoints" "pd.initial-cluster" "pd.join" "pd.embedded.name"
   "pd.embedded.addr" "pd.embedded.advertise-addr"
   "pd.embedded.peer-addr" "pd.embedded.advertise-peer-addr"
-  "security.ca-path" "security.cert-path" "security.key-path"
+  "security.ca-path" "security.cert-path" "security.key-path" "security.insecure"
   "server.addr" "server.advertise-addr" "server.status-addr" "server.advertise-status-addr"
   "server.peer-addr" "server.advertise-peer-addr" "server.wait-for-init"
   "storage.data-dir"
@@ -92,6 +104,18 @@
 {{- end }}
 
 {{- $userConfig := include "tikv.userConfig" . }}
+
+{{- /* The stores of an encrypted cluster would reject every such Job. */}}
+{{- $allowsPlainBackups := regexMatch `(?m)^security\.encryption\.(allow-plaintext-backups = true|data-encryption-method = "plaintext")` $userConfig }}
+{{- if and .Values.encryption.secretName (not $allowsPlainBackups) }}
+  {{- range $table, $switch := dict "backup" "schedule" "logBackup" "name" }}
+    {{- $values := get $.Values $table }}
+    {{- if and (get $values $switch) (not $values.keySecretName) }}
+      {{- fail (printf "%s would show the data of an encrypted cluster in plain text: set %s.keySecretName, or config.security.encryption.allow-plaintext-backups=true" $table $table) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- if contains "pd.embedded.force-new-cluster" $userConfig }}
   {{- fail "config.pd.embedded.force-new-cluster would split the cluster: use tikv-ctl recover" }}
 {{- end }}
