@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use online_config::ReadableDuration;
 
 pub(super) const CERT_EXAMPLES: &str = "Examples:
+  tikv-ctl cert create-cluster db1 db2 db3             all that a new cluster needs
   tikv-ctl cert create-ca                              certs/ca.pem and certs/ca-key.pem
   tikv-ctl cert create-node db1.example.com 10.0.0.1   certs/node.pem and certs/node-key.pem
   tikv-ctl cert create-client billing                  certs/billing.pem and its key
@@ -30,6 +31,14 @@ pub(crate) struct CertArgs {
 /// The subcommands of `cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertOp {
+    /// Create all secrets of a new cluster: a CA, the certificates node and admin, and a master key
+    ///
+    /// The certificates are valid for five years, and the CA for ten.
+    CreateCluster {
+        /// Every host name and IP address at which clients or other servers reach any server
+        #[arg(required = true, value_name = "HOST")]
+        hosts: Vec<String>,
+    },
     /// Create a certificate authority (CA), which signs all other certificates
     CreateCa {
         /// How long the CA is valid

@@ -8,7 +8,8 @@ use test_cluster::{Process, Wait, binaries, free_address};
 use tikv_client::RawClient;
 
 use crate::clients;
-use crate::pages::blocks;
+use crate::ctl::Ctl;
+use crate::pages::block_with;
 use crate::replicas::until_replicated;
 use crate::wire::pd_client_at;
 
@@ -33,11 +34,12 @@ const ADDRESSES: [&str; 12] = [
 ];
 const FLAGS: [&str; 4] = ["--pd-addr", "--pd-peer-addr", "--addr", "--status-addr"];
 
-/// Returns the commands of the block that starts the servers.
+/// Returns the commands that start the servers. The block ends with `init`.
 fn commands() -> Vec<&'static str> {
-    let mut blocks = blocks(PAGE, "sh").into_iter();
-    let block = blocks.find(|block| block.contains("--join")).unwrap();
-    block.lines().collect()
+    let mut lines = Vec::from_iter(block_with(PAGE, "sh", "--initial-cluster").lines());
+
+    assert_eq!(lines.pop(), Some("target/release/tikv-ctl init"));
+    lines
 }
 
 #[tokio::test]
@@ -57,10 +59,12 @@ async fn documented_commands_start_a_three_server_cluster() {
                 arguments.extend([(*flag).to_owned(), default.to_owned()]);
             }
         }
+        let localize = |item: &str| match ADDRESSES.iter().position(|address| *address == item) {
+            Some(index) => addresses[index].clone(),
+            None => item.to_owned(),
+        };
         for word in &mut arguments {
-            if let Some(at) = ADDRESSES.iter().position(|address| address == word) {
-                word.clone_from(&addresses[at]);
-            }
+            *word = Vec::from_iter(word.split(',').map(localize)).join(",");
         }
         let binary = binaries::tikv_server();
         let log = home.path().join(format!("{}.log", processes.len()));
@@ -68,7 +72,13 @@ async fn documented_commands_start_a_three_server_cluster() {
         processes.push(process.unwrap());
     }
     assert_eq!(processes.len(), 3);
+
     let endpoint = &addresses[0];
+    let ctl = Ctl {
+        pd: endpoint.clone(),
+    };
+    ctl.says(&["init"]);
+
     let mut wait = Wait::up_to(TIMEOUT);
     let client = loop {
         let client = RawClient::new_with_config(vec![endpoint.clone()], clients::config()).await;

@@ -5,7 +5,7 @@ use std::process::Command;
 use test_case::test_case;
 use test_cluster::binaries;
 
-use super::site::{Site, assert_exit, ctl};
+use super::site::{Site, assert_exit, ctl, output_of};
 use crate::failures::text;
 use crate::pages::blocks;
 
@@ -94,6 +94,7 @@ fn one_command_line_founds_the_cluster_and_brings_a_wiped_server_back() {
     site.until_logged(2, "waiting for other PD servers");
     assert!(site.machines[2].log().contains(&site.machines[0].pd));
     (0..2).for_each(|it| site.start(it, &flags));
+    site.run("init");
     site.until_healthy();
     site.write("1");
 
@@ -119,12 +120,7 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
 
     let mut site = Site::new(0, 3);
     let all = site.pd_list(0..3);
-    let flags = format!("--initial-cluster {all} --wait-for-init");
-    site.assert_rejected(
-        0,
-        "--wait-for-init",
-        "no effect without `pd.initial-cluster`",
-    );
+    let flags = format!("--initial-cluster {all}");
 
     site.start(0, &flags);
     site.until_logged(0, REMINDER);
@@ -168,7 +164,7 @@ fn servers_that_wait_for_init_found_their_cluster_once() {
 fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
     let mut site = Site::new(0, 4);
     let founders = site.pd_list(0..3);
-    let flags = format!("--initial-cluster {founders} --wait-for-init");
+    let flags = format!("--initial-cluster {founders}");
 
     (0..3).for_each(|number| site.start(number, &flags));
     site.run("init");
@@ -196,27 +192,37 @@ fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
 }
 
 #[test]
-fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
+fn second_cluster_at_the_address_of_a_member_stops_and_stays_stopped() {
+    const REASON: &str = "its clients would read and write this newer cluster";
+
     let mut site = Site::joined(3);
-    site.wipe(0);
-    site.restart_serving(0);
-    for members in [0..3, 1..3, 0..1] {
-        let pd = site.pd_list(members);
-        site.until(&format!("{pd} names both clusters"), || {
-            let (code, output) = ctl(&pd, "status", "");
-            code == 5 && output.matches("cluster ").count() >= 2 && output.contains("--join")
-        });
-    }
-    assert!(site.machines[0].log().contains("[ERROR]"));
-    let pd = site.pd_list(1..3);
-    site.until("members names the other cluster", || {
-        ctl(&pd, "members", "")
-            .1
-            .contains("responds at this address")
+    let store_id = site.store_id(0);
+
+    // A cluster id tells the age of its cluster in seconds.
+    let founded_at = site.get("/cluster")["id"].as_u64().unwrap() >> 32;
+    site.until("a new cluster would be younger", || {
+        (site.timestamp() >> 18) / 1000 > founded_at + 1
     });
-    // A restarting server skips the newer cluster.
-    site.stop(1);
-    site.restart_serving(1);
+
+    // The first server has no list of others, so it founds a cluster on its empty directory.
+    site.wipe(0);
+    site.restart(0);
+    let (code, log) = site.exit(0);
+    assert_ne!(code, Some(0), "{log}");
+    assert!(log.contains(REASON), "{log}");
+
+    // A supervisor restarts it while the older cluster is silent.
+    (1..3).for_each(|number| site.kill(number));
+    site.assert_rejected(0, "", REASON);
+
+    (1..3).for_each(|number| site.restart(number));
+    site.assert_values("1");
+
+    let destroyed = format!("decommission --destroyed {store_id}");
+    site.until("the store is destroyed", || site.ctl(&destroyed).0 == 0);
+    site.wipe(0);
+    site.start_serving(0, &format!("--join {}", site.machines[1].pd));
+    site.assert_values("1");
 }
 
 #[test]
@@ -369,10 +375,19 @@ fn names_are_resolved_by_the_system() {
 #[test]
 fn documented_deployment_commands_are_valid() {
     const PAGE: &str = include_str!("../../../../../../docs/operate/deployment.md");
+
+    // The servers find their certificates in the working directory.
     let dir = tempfile::tempdir().unwrap();
+    let mut create_secrets = Command::new(binaries::tikv_ctl().unwrap());
+    create_secrets.args(["cert", "create-cluster", "localhost", "--dir"]);
+    output_of(create_secrets.arg(dir.path()));
     std::fs::write(dir.path().join("tikv.toml"), blocks(PAGE, "toml")[0]).unwrap();
-    assert_eq!(blocks(PAGE, "sh").len(), 3);
-    for line in blocks(PAGE, "sh") {
+
+    let mut lines = Vec::from_iter(blocks(PAGE, "sh").into_iter().flat_map(str::lines));
+    lines.retain(|line| line.starts_with("tikv-server ") || line.starts_with("pd-server "));
+    assert_eq!(lines.len(), 3);
+
+    for line in lines {
         let (program, flags) = line.trim().split_once(' ').unwrap();
         let mut command = Command::new(binaries::tikv_server().unwrap().with_file_name(program));
         let output = command

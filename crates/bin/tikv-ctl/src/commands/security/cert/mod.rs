@@ -1,21 +1,26 @@
 //! `tikv-ctl cert`: creates a CA, and the certificates of nodes and clients. It needs no cluster.
 
 mod directory;
+mod identity;
 mod list;
 mod x509;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ::access::FIRST_ADMIN;
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use online_config::ReadableDuration;
 use openssl::x509::X509;
 use runtime::Clock;
+use serde_json::json;
 
 use self::directory::{CA_NAME, Directory};
+pub(crate) use self::identity::client_files;
 use self::list::Entry;
 use self::x509::{Authority, Host, Purpose, Validity};
+use super::encryption;
 use crate::flags::Style;
 use crate::flags::cert::{CertArgs, CertOp, IssueArgs};
 use crate::text::output::Output;
@@ -24,12 +29,23 @@ use crate::{print, print_notice};
 /// How long the certificates of [`create_set`] are valid. Their CA lasts twice as long.
 const SET_LIFETIME: Duration = Duration::from_secs(5 * 365 * 24 * 60 * 60);
 
+/// The name of the certificate that all servers of `create-cluster` share.
+const NODE_NAME: &str = "node";
+const MASTER_KEY_FILE: &str = "master.key";
+
 pub(crate) fn run(args: CertArgs, style: Style) -> anyhow::Result<()> {
-    let directory = Directory::new(args.dir, args.ca_key);
+    let directory = Directory::new(args.dir.clone(), args.ca_key);
     let now = now()?;
 
     let (name, certificate) = match &args.op {
         CertOp::List => return print_list(&directory, now, style),
+        CertOp::CreateCluster { hosts } => {
+            let master_key = args.dir.join(MASTER_KEY_FILE);
+            let output = create_cluster(&directory, &master_key, hosts)?;
+
+            print(&output.show(style.json));
+            return Ok(());
+        }
         CertOp::CreateCa { lifetime } => (CA_NAME, create_ca(&directory, *lifetime, now)?),
         CertOp::CreateNode { hosts, name, issue } => {
             let hosts = hosts.iter().map(|host| Host::parse(host));
@@ -46,13 +62,59 @@ pub(crate) fn run(args: CertArgs, style: Style) -> anyhow::Result<()> {
 
     let entry = Entry::new(directory.certificate_path(name), &certificate)?;
     let key_path = directory.key_path(name);
-    let text = format!("{entry}\n{}  its private key", key_path.display());
+    let lines = vec![
+        entry.to_string(),
+        format!("{}  its private key", key_path.display()),
+    ];
 
     let mut json = serde_json::to_value(&entry)?;
     json["key-file"] = serde_json::to_value(&key_path)?;
 
-    print(&Output::both(text, json).show(style.json));
+    print(&Output::lines(lines, json).show(style.json));
     Ok(())
+}
+
+/// Creates the certificates and the master key of a new cluster, and says where each belongs.
+fn create_cluster(
+    directory: &Directory,
+    master_key: &Path,
+    hosts: &[String],
+) -> anyhow::Result<Output> {
+    let pair = |name| [directory.certificate_path(name), directory.key_path(name)];
+    let [ca, ca_key] = pair(CA_NAME);
+    let [node, node_key] = pair(NODE_NAME);
+    let [admin, admin_key] = pair(FIRST_ADMIN);
+
+    let for_servers = [ca.as_path(), &node, &node_key, master_key];
+    let for_admin = [ca_key.as_path(), &admin, &admin_key];
+
+    for path in for_servers.iter().chain(&for_admin) {
+        ensure!(
+            !path.exists(),
+            "{} exists, and a cluster may depend on it: choose another --dir",
+            path.display()
+        );
+    }
+
+    let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
+    fill(directory, &hosts, &[NODE_NAME], &[FIRST_ADMIN])?;
+    encryption::create_key(master_key)?;
+
+    let listed = |paths: &[&Path]| {
+        let names = Vec::from_iter(paths.iter().map(|path| path.display().to_string()));
+        names.join(" ")
+    };
+    let lines = vec![
+        format!("copy to every server: {}", listed(&for_servers)),
+        format!("keep to yourself: {}", listed(&for_admin)),
+        format!(
+            "keep a copy of {}: without it the data is lost",
+            master_key.display()
+        ),
+    ];
+
+    let json = json!({ "for-servers": for_servers, "for-admin": for_admin });
+    Ok(Output::lines(lines, json))
 }
 
 /// Creates a CA in a new directory, with certificates for `nodes` at `hosts` and for `clients`.
@@ -62,22 +124,31 @@ pub(crate) fn create_set(
     nodes: &[&str],
     clients: &[&str],
 ) -> anyhow::Result<()> {
-    let directory = Directory::new(dir, None);
+    fill(&Directory::new(dir, None), hosts, nodes, clients)
+}
+
+fn fill(
+    directory: &Directory,
+    hosts: &[&str],
+    nodes: &[&str],
+    clients: &[&str],
+) -> anyhow::Result<()> {
+    // A misspelt host must not leave a CA behind, which would reject the next attempt.
+    let hosts = hosts.iter().map(|host| Host::parse(host));
+    let node = Purpose::Node(hosts.collect::<anyhow::Result<_>>()?);
+
     let now = now()?;
-    create_ca(&directory, ReadableDuration(2 * SET_LIFETIME), now)?;
+    create_ca(directory, ReadableDuration(2 * SET_LIFETIME), now)?;
 
     let issue = IssueArgs {
         lifetime: ReadableDuration(SET_LIFETIME),
         renew: false,
     };
-    let hosts = hosts.iter().map(|host| Host::parse(host));
-    let node = Purpose::Node(hosts.collect::<anyhow::Result<_>>()?);
-
     for name in nodes {
-        create(&directory, name, &node, issue, now)?;
+        create(directory, name, &node, issue, now)?;
     }
     for name in clients {
-        create(&directory, name, &Purpose::Client, issue, now)?;
+        create(directory, name, &Purpose::Client, issue, now)?;
     }
     Ok(())
 }
@@ -92,7 +163,7 @@ fn print_list(directory: &Directory, now: Timestamp, style: Style) -> anyhow::Re
     let entries = list::entries(directory, now)?;
 
     let lines: Vec<String> = entries.iter().map(Entry::to_string).collect();
-    let output = Output::both(lines.join("\n"), serde_json::to_value(&entries)?);
+    let output = Output::lines(lines, serde_json::to_value(&entries)?);
     print(&output.show(style.json));
 
     let invalid = entries.iter().filter(|entry| entry.problem.is_some());
