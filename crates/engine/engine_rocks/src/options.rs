@@ -41,6 +41,10 @@ pub(crate) fn db_options(config: &Config) -> Result<Options> {
     // the active one.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_paranoid_checks(true);
+    // RocksDB resumes from a full disk by flushing its memtables and dropping the WAL. If it did so
+    // for one column family after another, a crash in between could leave half of a write batch.
+    // `wal_bypass` relies on this option too.
+    options.set_atomic_flush(true);
     options.set_max_total_wal_size(config.max_total_wal_size.0);
     // Zero means no limit there as well.
     let buffers = usize::try_from(config.write_buffer_limit.0).unwrap_or(usize::MAX);
@@ -63,8 +67,6 @@ pub(crate) fn db_options(config: &Config) -> Result<Options> {
 
 /// Adds what an engine needs that may write past its WAL.
 pub(crate) fn for_wal_bypass(mut options: Options, config: &Config) -> Result<Options> {
-    options.set_atomic_flush(true);
-
     // RocksDB orders two concurrent flushes only if they have a column family in common, so a crash
     // could keep the later one and lose the earlier. Its flush at shutdown would wait for a short
     // level 0, which a corrupt SST prevents for good.

@@ -16,8 +16,8 @@
 //!    reads the files first, and fails if a record is corrupt where [`live_log`] says that it was
 //!    synced. It changes nothing in that case.
 //! 5. A write that fails on a full disk leaves part of a record, or a WAL file that is shorter than
-//!    its successor says. Without atomic flushes, RocksDB then resumes by flushing one column
-//!    family after another. If the process dies in between, `PointInTime` rejects to open, because
+//!    its successor says. An earlier release, without atomic flushes, then resumed by flushing one
+//!    column family after another. If it died in between, `PointInTime` rejects to open, because
 //!    an SST is newer than the defect. Nothing is missing: the failed write never reached a
 //!    memtable, no write follows it, and the manifest has the synced length of the file.
 //!    [`is_interrupted_resume`] detects this, and the engine then recovers without stopping there.

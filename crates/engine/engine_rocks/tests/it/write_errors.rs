@@ -117,7 +117,21 @@ fn append_torn_record(wal: &Path, bytes: usize) {
     file.write_all(record).unwrap();
 }
 
-/// RocksDB resumes from a full disk by flushing one column family after another.
+/// RocksDB starts a flush by itself to resume from a full disk, and also before a compaction.
+#[test]
+fn flush_that_rocksdb_starts_covers_all_column_families() {
+    let directories = Directories::new();
+    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+    write(&engine, 0).unwrap();
+
+    engine.compact_range(Cf::Default, None, None).unwrap();
+
+    let stats = engine.stats();
+    let write_cf = stats.cfs.iter().find(|stats| stats.cf == Cf::Write);
+    assert!(write_cf.unwrap().live_file_bytes > 0);
+}
+
+/// Without atomic flushes, an earlier release resumed by flushing one column family after another.
 #[test]
 fn engine_opens_after_a_kill_while_it_resumes_from_a_full_disk() {
     let directories = Directories::new();
