@@ -15,6 +15,6 @@ mod watchdog;
 pub use heartbeats::{HeartbeatError, Transport, run};
 pub use messages::{Heartbeat, HeartbeatResponse};
 pub use received::Supporter;
-pub use settings::{SUPPORT_DURATION_MAX, Settings};
+pub use settings::{CLOCK_DRIFT_MAX, SUPPORT_DURATION_MAX, Settings};
 pub use store::{Liveness, SupportChanges};
 pub use watchdog::{STUCK_TIMEOUT, Watchdog};

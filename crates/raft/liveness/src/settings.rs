@@ -6,6 +6,12 @@ use std::time::Duration;
 /// forgotten the support that it granted, so it does not vote for this long.
 pub const SUPPORT_DURATION_MAX: Duration = Duration::from_secs(1);
 
+/// The default for the fraction by which one store's clock may run faster than another's.
+///
+/// NTP corrects the time by changing the rate of the monotonic clock too: chrony by up to 1/12, or
+/// 8.3 %. A clock that it speeds up runs 13/11 as fast as one that it slows down, or 18.2 % faster.
+pub const CLOCK_DRIFT_MAX: f64 = 0.2;
+
 /// Timing of store liveness.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
@@ -15,7 +21,7 @@ pub struct Settings {
     /// for longer loses its leaders. Measured delays extend it up to [`SUPPORT_DURATION_MAX`].
     /// Default 450 ms.
     pub support_duration: Duration,
-    /// The fraction by which one store's clock may run faster than another's. Default 0.05.
+    /// The fraction by which one store's clock may run faster than another's. Default 0.2.
     pub max_clock_drift: f64,
 }
 
@@ -24,7 +30,7 @@ impl Default for Settings {
         Settings {
             beat_interval: Duration::from_millis(100),
             support_duration: Duration::from_millis(450),
-            max_clock_drift: 0.05,
+            max_clock_drift: CLOCK_DRIFT_MAX,
         }
     }
 }

@@ -16,7 +16,7 @@ pub struct Config {
     /// ticks have passed. Default 60.
     pub missing_leader_ticks: usize,
     /// The fraction by which one store's clock may run faster than another's. Leases are shortened
-    /// accordingly. Default 0.05.
+    /// accordingly. Default 0.2.
     pub max_clock_drift: f64,
     /// Maximum size of a log entry in bytes. Default 8 MiB.
     pub entry_max_bytes: usize,
@@ -56,7 +56,7 @@ impl Default for Config {
             heartbeat_ticks: 2,
             election_ticks: 10,
             missing_leader_ticks: 60,
-            max_clock_drift: 0.05,
+            max_clock_drift: liveness::CLOCK_DRIFT_MAX,
             entry_max_bytes: 8 << 20,
             shared_entry_max_bytes: 1 << 20,
             message_max_bytes: 1 << 20,
@@ -140,9 +140,11 @@ mod tests {
     fn a_lease_ends_before_any_follower_may_vote() {
         let config = Config::default();
         assert!(config.validate().is_empty());
-        let fastest_follower = Duration::from_secs(9).div_f64(1.0 + config.max_clock_drift);
+
+        // chrony slews the leader's clock down by 1/12, and the follower's up by as much.
+        let fastest_follower = Duration::from_secs(9).mul_f64(11.0 / 13.0);
         assert!(config.lease() <= fastest_follower, "{:?}", config.lease());
-        assert!(config.lease() > Duration::from_secs(8));
+        assert!(config.lease() > Duration::from_secs(7));
     }
 
     #[test]

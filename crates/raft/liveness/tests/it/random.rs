@@ -6,6 +6,9 @@ use std::time::Duration;
 use liveness::{Heartbeat, HeartbeatResponse, Liveness, Settings, Supporter};
 use runtime::{Instant, Rng, VirtualClock};
 
+/// The fastest slew of chrony by default. Each clock is slewed down, up or not at all.
+const SLEW_MAX_PPM: i32 = 83_334;
+
 enum Message {
     Heartbeat(Heartbeat, Instant),
     HeartbeatResponse(u64, Instant, HeartbeatResponse),
@@ -25,7 +28,7 @@ struct Pair {
 impl Pair {
     fn new(seed: u64) -> Pair {
         let (rng, time) = (Rng::from_seed(seed), VirtualClock::new());
-        let clocks = [0, 1].map(|_| time.drifting(rng.below(50_000) as i32 - 25_000));
+        let clocks = [0, 1].map(|_| time.drifting(SLEW_MAX_PPM * (rng.below(3) as i32 - 1)));
         let stores = [1, 2].map(|id| Liveness::new(id, rng.u64(), Settings::default()));
         stores[0].request_support_from(&[2]);
         Pair {

@@ -33,9 +33,9 @@ fn support_lasts_as_long_as_it_is_renewed() {
     let support = exchange(&one, &two, start);
     let supporter = one.supporter(2, support).unwrap();
     assert_eq!(exchange(&one, &two, start + MS * 400), support);
-    assert!(supporter.held_at(start + MS * 800));
+    assert!(supporter.held_at(start + MS * 770));
     assert!(
-        !supporter.held_at(start + MS * 840),
+        !supporter.held_at(start + MS * 780),
         "shorter than the granted support"
     );
     assert!(supports_at(&two, support, start + MS * 849));
@@ -65,7 +65,7 @@ fn expired_support_is_never_revived() {
 #[test]
 fn support_that_expired_in_transit_is_not_reported_as_new() {
     let (one, two, start) = (store(1), store(2), VirtualClock::new().now());
-    for (sent_at, delay, is_new) in [(start, MS * 450, false), (start + MS * 500, MS * 400, true)] {
+    for (sent_at, delay, is_new) in [(start, MS * 450, false), (start + MS * 500, MS * 350, true)] {
         let heartbeat = one.next_heartbeat(2);
         let support = two.handle_heartbeat(&heartbeat, sent_at);
         one.handle_response(2, heartbeat.number, sent_at, sent_at + delay, support);
