@@ -39,9 +39,9 @@ use crate::{Scenario, detectors, garbage, ground_truth, growth, healing, sockets
 
 /// The number of stores at the start. Their ids count from 1.
 pub(crate) const STORES: u64 = 5;
-/// Maximum drift of a store's clock, in parts per million. The drift between two stores stays below
-/// [`raftstore::Config::max_clock_drift`].
-const DRIFT_MAX: u64 = 24_000;
+/// Maximum drift of a store's clock, in parts per million: the fastest slew of chrony. The drift
+/// between two stores stays below [`raftstore::Config::max_clock_drift`].
+const DRIFT_MAX: u64 = 83_334;
 const BYTES_MAX: usize = 64 << 20;
 /// Timeout of each phase of a run, in simulated time.
 pub(crate) const PHASE_TIMEOUT: Duration = Duration::from_secs(120);

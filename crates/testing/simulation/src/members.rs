@@ -17,8 +17,8 @@ use runtime::{Rng, Runtime, Stepper};
 
 use crate::cluster::Disks;
 
-/// Maximum drift of a member's clock, in parts per million.
-const DRIFT_MAX: u64 = 20_000;
+/// Maximum drift of a member's clock, in parts per million: the fastest slew of chrony.
+const DRIFT_MAX: u64 = 83_334;
 
 struct Running {
     member: Arc<Member<MemEngine>>,
