@@ -5,6 +5,7 @@
 mod backoff;
 mod byte_queue;
 mod join;
+mod jumps;
 mod panics;
 mod priority;
 mod rng;

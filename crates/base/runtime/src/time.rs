@@ -4,11 +4,13 @@
 use std::{
     ops::{Add, AddAssign, Sub},
     sync::{
-        Arc, OnceLock,
+        Arc, LazyLock,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
+
+use crate::jumps::{ClockPair, JumpDetector, LastJump};
 
 /// A point in monotonic time. All system clocks of a process share one time axis; each virtual
 /// clock has its own.
@@ -26,6 +28,10 @@ const VIRTUAL_UNIX_START_NANOS: u64 = 1_704_067_200 * 1_000_000_000;
 impl Instant {
     /// Later than every instant that a clock returns within centuries.
     pub const MAX: Self = Self(u64::MAX);
+
+    pub(crate) const fn from_nanos(nanos: u64) -> Self {
+        Self(nanos)
+    }
 
     /// Returns the nanoseconds since the start of the axis.
     #[must_use]
@@ -112,11 +118,12 @@ impl Clock {
         })))
     }
 
-    /// Returns the current monotonic time.
+    /// Returns the current monotonic time. It may stand still while the machine is suspended: see
+    /// [`Clock::last_jump`].
     #[must_use]
     pub fn now(&self) -> Instant {
         match &self.0 {
-            Source::System => system_now(),
+            Source::System => SYSTEM.clocks.monotonic(),
             Source::Corrected(clock) => clock.base.now(),
             Source::Virtual(clock) => clock.now(),
         }
@@ -126,9 +133,23 @@ impl Clock {
     #[must_use]
     pub fn unix_nanos(&self) -> u64 {
         match &self.0 {
-            Source::System => system_unix_nanos(),
+            Source::System => SYSTEM.clocks.unix_nanos(),
             Source::Corrected(clock) => (clock.unix_nanos)(),
             Source::Virtual(clock) => clock.unix_nanos(),
+        }
+    }
+
+    /// Returns the monotonic time at which the last jump of the machine's wall clock was noticed.
+    /// Every jump before this call counts.
+    ///
+    /// The machine may have been suspended then, so any amount of time may have passed since an
+    /// instant that is not later than the result. The holder of a lease must check this.
+    #[must_use]
+    pub fn last_jump(&self) -> Option<Instant> {
+        match &self.0 {
+            Source::System => SYSTEM.last_jump(),
+            Source::Corrected(clock) => clock.base.last_jump(),
+            Source::Virtual(clock) => clock.last_jump.get(),
         }
     }
 
@@ -148,15 +169,16 @@ impl Clock {
     }
 }
 
+/// The detector starts with the axis, so it misses no jump after any instant of this process.
+static SYSTEM: LazyLock<JumpDetector<SystemClocks>> =
+    LazyLock::new(|| JumpDetector::new(SystemClocks::new()));
+
 #[expect(
-    clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "this is the wrapper that the lint points to"
 )]
-fn system_now() -> Instant {
-    static START: OnceLock<std::time::Instant> = OnceLock::new();
-    let start = START.get_or_init(std::time::Instant::now);
-    ORIGIN + start.elapsed()
+struct SystemClocks {
+    start: std::time::Instant,
 }
 
 #[expect(
@@ -164,11 +186,30 @@ fn system_now() -> Instant {
     clippy::disallowed_types,
     reason = "this is the wrapper that the lint points to"
 )]
-fn system_unix_nanos() -> u64 {
-    // A system time before 1970 reads as 1970; the range ends in the year 2554.
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |d| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))
+impl SystemClocks {
+    fn new() -> Self {
+        Self {
+            start: std::time::Instant::now(),
+        }
+    }
+}
+
+impl ClockPair for SystemClocks {
+    fn monotonic(&self) -> Instant {
+        ORIGIN + self.start.elapsed()
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "this is the wrapper that the lint points to"
+    )]
+    fn unix_nanos(&self) -> u64 {
+        // A system time before 1970 reads as 1970; the range ends in the year 2554.
+        std::time::SystemTime::now()
+            .duration_since(std::time::UNIX_EPOCH)
+            .map_or(0, |d| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))
+    }
 }
 
 /// The rate of a clock without drift, in millionths.
@@ -181,6 +222,7 @@ pub struct VirtualClock {
     shared: Arc<AtomicU64>,
     /// Offset of wall time from elapsed time, caused by injected clock jumps.
     unix_jump_nanos: Arc<AtomicI64>,
+    last_jump: Arc<LastJump>,
     /// How fast this clock runs, in millionths of the shared time.
     rate: u64,
 }
@@ -198,6 +240,7 @@ impl VirtualClock {
         Self {
             shared: Arc::new(AtomicU64::new(ORIGIN.0)),
             unix_jump_nanos: Arc::default(),
+            last_jump: Arc::default(),
             rate: REGULAR_RATE,
         }
     }
@@ -209,6 +252,7 @@ impl VirtualClock {
         Self {
             shared: self.shared.clone(),
             unix_jump_nanos: Arc::default(),
+            last_jump: Arc::default(),
             rate: REGULAR_RATE.saturating_add_signed(faster.into()),
         }
     }
@@ -253,8 +297,10 @@ impl VirtualClock {
         self.shared.fetch_max(at.0, Ordering::SeqCst);
     }
 
-    /// Makes wall time jump by `nanos`, forward or backward. Monotonic time is unaffected.
+    /// Makes wall time jump by `nanos`, forward or backward. Monotonic time is unaffected, as it is
+    /// by a suspend.
     pub fn jump_unix(&self, nanos: i64) {
+        self.last_jump.record(self.now());
         self.unix_jump_nanos.fetch_add(nanos, Ordering::SeqCst);
     }
 }

@@ -455,8 +455,10 @@ impl<E: KvEngine> Inner<E> {
     /// expires soon.
     pub(crate) fn holds_lease(&self, view: &RegionView) -> bool {
         let now = self.clock.now();
+        let is_held = view.lease.held_at(now, self.clock.last_jump());
+
         let version = view.stamp().version;
-        if !view.lease.held_at(now) || !view.lease.covers_version(version) || !view.is_current() {
+        if !is_held || !view.lease.covers_version(version) || !view.is_current() {
             return false;
         }
         if view.lease.needs_renewal_by(now + self.renew_ahead) && view.request_renewal() {

@@ -55,7 +55,7 @@ impl<E: KvEngine> RaftEngine<E> {
             Destroyer::new(options.engine.clone(), delete_all, oneshot::channel().0);
 
         let heartbeats = options.transport.liveness();
-        let mut hooks = store_hooks(&options.hooks, &regions, &destroy);
+        let mut hooks = store_hooks(&options.hooks, &regions, &destroy, runtime);
         if heartbeats.is_some() {
             hooks.term_renewal = Some(store_liveness::renewal_by_transfer(commands.clone()));
         }
@@ -159,11 +159,14 @@ fn store_hooks<E: KvEngine>(
     hooks: &Hooks<E>,
     regions: &Arc<Regions>,
     destroy: &Arc<DestroyQueue>,
+    runtime: &Runtime,
 ) -> StoreHooks {
+    let clock = runtime.clock.clone();
     let mut store_hooks = StoreHooks {
         merge: hooks.merge.clone(),
         staged_ssts: hooks.staged_ssts.clone(),
         destroy_queue: Some(destroy.clone()),
+        last_clock_jump: Some(Arc::new(move || clock.last_jump())),
         ..StoreHooks::default()
     };
 

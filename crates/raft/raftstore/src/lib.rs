@@ -34,8 +34,8 @@ pub use command::{
 pub use config::Config;
 pub use error::{Error, Result};
 pub use meta::{
-    MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport, StoreHooks,
-    StoreMeta, TermRenewalHook, shard_of,
+    ClockJumpHook, MergeHook, ReadLockChecker, SpaceMeasurement, StalePeerCheck, StallReport,
+    StoreHooks, StoreMeta, TermRenewalHook, shard_of,
 };
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};

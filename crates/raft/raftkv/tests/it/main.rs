@@ -8,5 +8,6 @@ mod panics;
 mod splits;
 mod status;
 mod stores;
+mod suspends;
 mod transfers;
 mod write_stalls;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kv::space::DestroyQueue;
 use kvproto_messages::kvrpcpb::LockInfo;
+use runtime::Instant;
 
 use crate::observer::ApplyObserver;
 use crate::staged::StagedSsts;
@@ -24,7 +25,12 @@ pub struct StoreHooks {
     pub staged_ssts: Option<Arc<StagedSsts>>,
     /// Receives the ranges that the entries of any replica delete, and frees their space.
     pub destroy_queue: Option<Arc<DestroyQueue>>,
+    /// Without it, the leases assume that the store's clock never stands still.
+    pub last_clock_jump: Option<ClockJumpHook>,
 }
+
+/// Returns [`runtime::Clock::last_jump`] of the clock whose times the store is given.
+pub type ClockJumpHook = Arc<dyn Fn() -> Option<Instant> + Send + Sync>;
 
 /// Takes the ids of a region and of its leader, which needs a new term.
 ///

@@ -45,7 +45,7 @@ use disks::Disks;
 use free_space::FreeSpace;
 pub use free_space::SpaceMeasurement;
 pub(crate) use free_space::{COPIES_IN_ENGINE, COPIES_ON_DISK};
-pub use hooks::{MergeHook, ReadLockChecker, StoreHooks, TermRenewalHook};
+pub use hooks::{ClockJumpHook, MergeHook, ReadLockChecker, StoreHooks, TermRenewalHook};
 use ranges::RangeIndex;
 pub(crate) use ranges::{covers, range_of};
 pub use stalls::{StalePeerCheck, StallReport};

@@ -17,6 +17,9 @@
 //!    store may already lead a part of the range. So the lease is suspended for that time. A
 //!    split of an earlier leader can be applied in the very round in which the lease begins, so
 //!    readers also check that their region metadata is not older than the last split.
+//! 6. The leader's clock may stand still while its machine is suspended, and the followers' clocks
+//!    go on. The wall clock jumps afterwards. So only a renewal that began after the last jump
+//!    counts, and reads use read index until there is one.
 //!
 //! With store liveness the lease is based on the support of other stores instead of the region's
 //! quorum rounds, and needs no renewal: see `vote_guard`.
@@ -29,7 +32,7 @@ use std::time::Duration;
 use fail::fail_point;
 use kvproto_messages::eraftpb::Message;
 use kvproto_messages::metapb;
-use liveness::{HeartbeatResponse, Supporter};
+use liveness::{HeartbeatResponse, SUPPORT_DURATION_MAX, Supporter};
 use parking_lot::RwLock;
 use runtime::Instant;
 
@@ -58,6 +61,8 @@ pub struct SharedLease(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
+    /// How long a time-based lease lasts after the start of a quorum round.
+    length: Duration,
     /// The end of a time-based lease, in nanoseconds. 0 if there is none.
     until: AtomicU64,
     /// The quorums of a support-based lease, one for each voter set.
@@ -67,10 +72,19 @@ struct Shared {
 }
 
 impl SharedLease {
-    /// Returns whether the lease held at `time`.
+    /// Returns whether the lease held at `time`. `last_clock_jump` is the result of
+    /// [`runtime::Clock::last_jump`], which must be called after `time` was read.
     #[must_use]
-    pub fn held_at(&self, time: Instant) -> bool {
-        time.as_nanos() < self.0.until.load(Ordering::SeqCst) || self.supported_at(time)
+    pub fn held_at(&self, time: Instant, last_clock_jump: Option<Instant>) -> bool {
+        // A renewal from before the jump ends at most its length after the jump. A lease that lasts
+        // beyond that time has been renewed since.
+        let needed_until = |length: Duration| match last_clock_jump {
+            Some(jump) => time.max(jump + length),
+            None => time,
+        };
+
+        needed_until(self.0.length).as_nanos() < self.0.until.load(Ordering::SeqCst)
+            || self.supported_at(needed_until(SUPPORT_DURATION_MAX))
     }
 
     /// Returns whether the lease covers the range that the region had at this epoch version. Must
@@ -114,7 +128,6 @@ enum Basis {
 /// The lease of a peer. It does not hold until the peer is leader and a quorum has acknowledged it.
 #[derive(Debug)]
 pub(super) struct Lease {
-    length: Duration,
     shared: SharedLease,
     state: State,
     /// That of the last term in which this peer was leader.
@@ -127,9 +140,13 @@ pub(super) struct Lease {
 
 impl Lease {
     pub(super) fn new(length: Duration) -> Self {
-        Lease {
+        let shared = Shared {
             length,
-            shared: SharedLease::default(),
+            ..Shared::default()
+        };
+
+        Lease {
+            shared: SharedLease(Arc::new(shared)),
             state: State::Ended,
             basis: Basis::Time,
             supporters: BTreeMap::new(),
@@ -141,8 +158,19 @@ impl Lease {
         self.shared.clone()
     }
 
-    pub(super) fn holds(&self, now: Instant) -> bool {
-        self.shared.held_at(now)
+    /// Returns whether the leader may serve a read without contacting a quorum.
+    pub(super) fn allows_read(&self, facts: &Facts<'_>, now: Instant) -> bool {
+        let hook = facts
+            .meta
+            .and_then(|meta| meta.hooks.last_clock_jump.as_ref());
+        let last_clock_jump = hook.and_then(|last_jump| last_jump());
+
+        self.shared.held_at(now, last_clock_jump)
+    }
+
+    /// Returns whether the lease holds if the clock has never stood still.
+    fn holds(&self, now: Instant) -> bool {
+        self.shared.held_at(now, None)
     }
 
     /// Returns whether no lease is possible before the next term.
@@ -195,7 +223,7 @@ impl Lease {
         fail_point!("raftstore_lease_without_end", !self.has_ended(), |_| self
             .set_expiry(u64::MAX));
 
-        let expiry = (began + self.length).as_nanos();
+        let expiry = (began + self.shared.0.length).as_nanos();
         if self.state == State::Active && self.basis == Basis::Time && expiry > self.expiry() {
             self.set_expiry(expiry);
         }
@@ -385,8 +413,27 @@ mod tests {
         let shared = lease.shared();
         for (after, holds) in [(0, true), (8, true), (9, false)] {
             assert_eq!(lease.holds(second(after)), holds, "after {after} s");
-            assert_eq!(shared.held_at(second(after)), holds, "after {after} s");
+            assert_eq!(
+                shared.held_at(second(after), None),
+                holds,
+                "after {after} s"
+            );
         }
+    }
+
+    #[test]
+    fn lease_needs_a_renewal_that_began_after_the_last_clock_jump() {
+        let mut lease = held_lease(&Fixture::new());
+        let shared = lease.shared();
+        let jump = Some(second(2));
+
+        // The responses to this round were waiting in a socket when the machine was suspended.
+        lease.renew(second(2));
+        assert!(!shared.held_at(second(3), jump));
+
+        lease.renew(second(3));
+        assert!(shared.held_at(second(3), jump));
+        assert!(!shared.held_at(second(11), jump));
     }
 
     #[test]
@@ -396,7 +443,7 @@ mod tests {
         let shared = lease.shared();
 
         lease.end();
-        assert!(!shared.held_at(second(0)));
+        assert!(!shared.held_at(second(0), None));
 
         // The end of a range change does not bring it back either.
         lease.suspend();
@@ -406,7 +453,7 @@ mod tests {
 
         lease.begin_term(&fixture.leader());
         lease.renew(second(1));
-        assert!(shared.held_at(second(1)));
+        assert!(shared.held_at(second(1), None));
     }
 
     #[test]

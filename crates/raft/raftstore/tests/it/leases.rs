@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Outcome, Packet, raft_message, short_log};
 fn has_lease(cluster: &Cluster, store_id: u64) -> bool {
     let now = cluster.now();
     let lease = cluster.peer(store_id, 1).lease();
-    lease.held_at(now)
+    lease.held_at(now, None)
 }
 
 /// Makes store 3 need a snapshot, and returns that snapshot before it is delivered.

@@ -349,7 +349,7 @@ fn vote_guard_survives_a_higher_term() {
     cluster.live(3);
     let now = cluster.now();
     let leader = cluster.peer(1, 1);
-    assert!(leader.lease().held_at(now));
+    assert!(leader.lease().held_at(now, None));
     let term = leader.term();
     let from_candidate = |kind, reject| {
         let mut message = raft_message(kind, 12, 13, term + 1);

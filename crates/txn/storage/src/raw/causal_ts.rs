@@ -298,8 +298,15 @@ impl CausalTs {
         &self,
         began_at: Instant,
     ) -> std::result::Result<TimeStamp, oneshot::Receiver<Result<()>>> {
+        let last_clock_jump = self.shared.runtime.clock.last_jump();
         let now = self.shared.runtime.clock.now();
         let mut state = self.shared.state.lock();
+
+        // The machine may have been suspended, which makes the batch older than its age says.
+        if last_clock_jump.is_some_and(|jump| state.since.is_some_and(|since| since < jump)) {
+            state.since = None;
+        }
+
         let taken = state.take(began_at);
         state.pending.extend(taken);
         let wants = state.wants(now);

@@ -110,7 +110,7 @@ impl LeaderReads {
         }
 
         // Under the lease, the requests of followers need no quorum round.
-        if !self.queued_remote.is_empty() && lease.holds(now) {
+        if !self.queued_remote.is_empty() && lease.allows_read(facts, now) {
             self.pending.push_back(Request {
                 id: Vec::new(),
                 began: now,

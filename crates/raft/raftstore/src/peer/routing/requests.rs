@@ -53,7 +53,8 @@ impl<L: RaftLog> Peer<L> {
             return (read.reply)(Err(error));
         }
 
-        if admission.facts.has_own_entry_applied() && self.lease.holds(now) {
+        if admission.facts.has_own_entry_applied() && self.lease.allows_read(&admission.facts, now)
+        {
             (read.reply)(Ok(admission.facts.read_view()));
         } else {
             self.leader_reads.enqueue(read);

@@ -138,6 +138,20 @@ fn write_lies_above_a_timestamp_that_pd_has_allocated_a_moment_before() {
 }
 
 #[test]
+fn write_after_a_suspend_lies_above_the_timestamps_that_pd_has_allocated_meanwhile() {
+    let stepper = Stepper::new(3);
+    let oracle = Oracle::default();
+    let provider = provider(&stepper, &oracle);
+    take(&stepper, &provider).unwrap();
+    stepper.advance(Duration::from_millis(1));
+
+    let position = oracle.last.fetch_add(1, Ordering::SeqCst) + 1;
+    stepper.virtual_clock().jump_unix(5_000_000_000);
+
+    assert!(take(&stepper, &provider).unwrap() > position);
+}
+
+#[test]
 fn write_uses_its_batch_however_slow_pd_is() {
     let stepper = Stepper::new(3);
     let runtime = stepper.runtime();
