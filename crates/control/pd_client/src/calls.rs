@@ -26,6 +26,22 @@ macro_rules! unary {
     }};
 }
 
+impl RpcClient {
+    /// Like [`PdClient::store_heartbeat`], for a request that the caller has built.
+    pub fn send_store_heartbeat(
+        &self,
+        mut request: pdpb::StoreHeartbeatRequest,
+    ) -> BoxFuture<Result<pdpb::StoreHeartbeatResponse>> {
+        let call = unary!(
+            self,
+            request,
+            "StoreHeartbeat",
+            pd.store_heartbeat_async_opt
+        );
+        Box::pin(call)
+    }
+}
+
 impl PdClient for RpcClient {
     fn cluster_id(&self) -> u64 {
         self.inner.cluster_id
@@ -114,13 +130,7 @@ impl PdClient for RpcClient {
     ) -> BoxFuture<Result<pdpb::StoreHeartbeatResponse>> {
         let mut request = pdpb::StoreHeartbeatRequest::default();
         request.set_stats(stats);
-        let call = unary!(
-            self,
-            request,
-            "StoreHeartbeat",
-            pd.store_heartbeat_async_opt
-        );
-        Box::pin(call)
+        self.send_store_heartbeat(request)
     }
 
     fn region_heartbeat(&self, mut heartbeat: pdpb::RegionHeartbeatRequest) -> Result<()> {

@@ -93,6 +93,7 @@ impl PdInstance {
             member: OnceLock::new(),
             cluster,
             oracle,
+            store_reports: Default::default(),
             gc_reports: GcReports::default(),
             gc_schedule: online.schedule(),
             scheduler,

@@ -1,8 +1,10 @@
 //! Notices that PD's data is older than its cluster, and moves ids and timestamps ahead.
 //!
 //! A PD that is restored from a copy, or recovered without some stores, would allocate ids and
-//! timestamps a second time. So it asks the running stores before it serves, and learns of the
-//! others from their heartbeats.
+//! timestamps a second time. So it asks the running stores before it serves, and the others report
+//! when they start. Clients get no timestamp until enough stores have reported (`store_reports`).
+
+mod store_reports;
 
 use std::time::Duration;
 
@@ -10,11 +12,13 @@ use cluster_control::extension::{Extension as _, StoreProfile};
 use cluster_control::floors::TSO_LAG_MAX_MS;
 use cluster_control::{Floors, floors};
 use futures::future::join_all;
-use kvproto::metapb::Region;
+use grpcio::{RpcStatus, RpcStatusCode};
+use kvproto::metapb::{Region, Store};
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
 use pd_core::{ID_MARGIN, Reset};
 
+pub(crate) use self::store_reports::StoreReports;
 use crate::recovery::record_gap;
 use crate::service::Shared;
 use crate::{PdInstance, Result};
@@ -25,6 +29,10 @@ const LOGICAL_BITS: u32 = 18;
 /// A store that hangs delays the start of PD by this much.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a request for a timestamp waits for the reports. Clients time out after 2 s or more.
+const REPORTS_TIMEOUT: Duration = Duration::from_millis(1_500);
+const REPORTS_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 impl PdInstance {
     /// Delays the health checks while the result lives. Their probes raise the floors of the
     /// stores.
@@ -32,13 +40,15 @@ impl PdInstance {
         self.service.shared.monitor.start_gate.lock().await
     }
 
-    /// Continues above the floors of all stores that respond. The frontend must be open.
+    /// Continues above the floors of all stores that respond, and withholds timestamps if they are
+    /// too few. The frontend must be open, and must not serve yet.
     pub async fn catch_up_with_stores(&self) {
         let shared = &*self.service.shared;
         let control = shared.grpc_control.get().expect("the frontend is open");
 
         let mut stores = self.stores();
-        stores.retain(|store| !is_gone(store) && StoreProfile::of(store).is_some());
+        stores.retain(has_floors);
+        shared.store_reports.begin_waiting();
 
         let calls = stores
             .iter()
@@ -60,9 +70,13 @@ impl PdInstance {
                 Err(error) => tracing::info!(
                     store_id,
                     %error,
-                    "store has not reported its ids and timestamps: PD checks them at its first heartbeat"
+                    "store has not reported its ids and timestamps: PD checks them when it starts"
                 ),
             }
+        }
+
+        if is_waiting_for_stores(shared) {
+            tracing::info!("PD allocates no timestamps until the stores have reported theirs");
         }
 
         // A store that is not running does the same at its start.
@@ -77,6 +91,49 @@ impl PdInstance {
     }
 }
 
+/// TiKV's stores keep no floors.
+fn has_floors(store: &Store) -> bool {
+    !is_gone(store) && StoreProfile::of(store).is_some()
+}
+
+/// Completes when clients may get timestamps. Fails with `UNAVAILABLE` if that takes too long.
+pub(crate) async fn wait_for_stores(shared: &Shared) -> std::result::Result<(), RpcStatus> {
+    let mut waited = Duration::ZERO;
+
+    while is_waiting_for_stores(shared) {
+        if waited >= REPORTS_TIMEOUT {
+            let text = "PD allocates no timestamps until the stores have reported theirs, because \
+                        its data may be outdated: start the stores";
+            return Err(RpcStatus::with_message(
+                RpcStatusCode::UNAVAILABLE,
+                text.to_owned(),
+            ));
+        }
+
+        shared.runtime.timer.sleep(REPORTS_POLL_INTERVAL).await;
+        waited += REPORTS_POLL_INTERVAL;
+    }
+    Ok(())
+}
+
+fn is_waiting_for_stores(shared: &Shared) -> bool {
+    let reports = &shared.store_reports;
+    if !reports.is_waiting() {
+        return false;
+    }
+
+    // An operator may remove a store while PD waits for it.
+    let expected: Vec<u64> = shared.cluster.read(|state| {
+        let stores = state.stores().iter().map(|info| &info.store);
+        let with_floors = stores.filter(|store| has_floors(store));
+
+        with_floors.map(Store::get_id).collect()
+    });
+
+    reports.update(&expected, shared.runtime.clock.now());
+    reports.is_waiting()
+}
+
 /// Continues above the floors that a store has reported.
 pub(crate) async fn check_floors(shared: &Shared, store_id: u64, floors: Floors) {
     // The id floor is the next id of some earlier moment, which may still be unallocated.
@@ -88,16 +145,22 @@ pub(crate) async fn check_floors(shared: &Shared, store_id: u64, floors: Floors)
     };
 
     let tso_ms = shared.oracle.moment().ts >> LOGICAL_BITS;
-    match floors.tso_ms.saturating_sub(tso_ms) {
-        0 => {}
+    let is_above_floor = match floors.tso_ms.saturating_sub(tso_ms) {
+        0 => true,
         // A TSO that is ahead of the clock stands still, so the store has data of its current
         // millisecond. That proves no old copy, but a copy would repeat the logical part. After a
         // failure, the next heartbeat tries again.
-        1 => drop(move_to(floors.tso_ms).await),
+        1 => move_to(floors.tso_ms).await.is_ok(),
         _ => {
             let raised = move_to(floors.tso_ms.saturating_add(TSO_LAG_MAX_MS)).await;
-            report(store_id, "timestamps", raised);
+            report(store_id, "timestamps", &raised);
+            raised.is_ok()
         }
+    };
+
+    if is_above_floor {
+        let now = shared.runtime.clock.now();
+        shared.store_reports.record_report(store_id, now);
     }
 }
 
@@ -124,11 +187,11 @@ async fn check_id(shared: &Shared, store_id: u64, used_id: u64) {
 
     let base = used_id.saturating_add(ID_MARGIN);
     let plan = move |state: &PdState| Ok((state.plan_raise_ids(base)?, ()));
-    report(store_id, "ids", shared.cluster.mutate(plan).await);
+    report(store_id, "ids", &shared.cluster.mutate(plan).await);
 }
 
 /// After a failure, the next heartbeat tries again.
-fn report(store_id: u64, what: &str, raised: Result<()>) {
+fn report(store_id: u64, what: &str, raised: &Result<()>) {
     match raised {
         Ok(()) => tracing::warn!(
             store_id,

@@ -18,9 +18,10 @@ use store_tasks::{ShutdownPhase, first_max_ts_limit, load_safe_point};
 use super::Startup;
 use super::admission::{self, Admission};
 use super::embedded_pd::EmbeddedPd;
-use super::pd_link::{PdLink, retry_until_pd_responds};
+use super::pd_link::{PdLink, retry_until_pd_has_timestamps, retry_until_pd_responds};
 use super::ports::GrpcPorts;
 use crate::Result;
+use crate::features::floors;
 use crate::node::Addrs;
 
 /// The PD of a node.
@@ -129,7 +130,8 @@ pub(super) async fn join_cluster(
     addrs: &Addrs,
     ports: &GrpcPorts,
 ) -> Result<Member> {
-    let runtime = &startup.node.runtime;
+    let node = startup.node;
+    let runtime = &node.runtime;
 
     let mut description = describe_store(startup, addrs, ports);
     admission::profile(startup.config, pd.embedded.as_deref()).attach(&mut description);
@@ -138,15 +140,19 @@ pub(super) async fn join_cluster(
     description.set_id(identity.store_id);
 
     // Either the data directory or PD may have returned to a copy.
-    let file = &startup.node.cluster_file;
+    floors::cover_stored_timestamps(startup.state, &runtime.clock).await;
+
+    let file = &node.cluster_file;
     let check_store = || {
         let generations = &file.generations;
         generations.check(identity.store_id, engine, &pd.client, pd.location())
     };
-    retry_until_pd_responds(runtime, check_store).await?;
-    retry_until_pd_responds(runtime, || check_pd(file, &pd.client, runtime)).await?;
+    retry_until_pd_has_timestamps(node, &pd.client, check_store).await?;
+    retry_until_pd_has_timestamps(node, &pd.client, || check_pd(file, &pd.client, runtime)).await?;
 
-    let concurrency = retry_until_pd_responds(runtime, || load_max_ts(startup, pd)).await?;
+    let load = || load_max_ts(startup, pd);
+    let concurrency = retry_until_pd_has_timestamps(node, &pd.client, load).await?;
+
     let format = startup.config.storage.format();
     let load = || load_safe_point(&pd.client, &concurrency, format);
     retry_until_pd_responds(runtime, load).await?;

@@ -4,10 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::PD_BACKOFF_MAX;
+use cluster_control::extension::Extension as _;
+use cluster_control::floors::StartReport;
 use grpcio::Environment;
+use kvproto::pdpb::StoreHeartbeatRequest;
 use pd_client::{PdClient as _, RpcClient};
+use pd_group::Host as _;
 use runtime::Runtime;
 use security::Security;
+use store_tasks::NodeContext;
 
 use crate::{Error, Result};
 
@@ -39,6 +44,47 @@ where
             }
             result => return result,
         }
+    }
+}
+
+/// Like [`retry_until_pd_responds`], for a step that needs a timestamp.
+///
+/// A PD that has just started allocates none until the stores have reported their floors. It may
+/// restart at any moment, so each attempt begins with that report.
+pub(super) async fn retry_until_pd_has_timestamps<T, E, F>(
+    node: &NodeContext,
+    pd: &RpcClient,
+    step: impl Fn() -> F,
+) -> Result<T>
+where
+    F: Future<Output = std::result::Result<T, E>>,
+    E: Into<Error>,
+{
+    let attempt = || async {
+        report_floors(node, pd).await?;
+
+        let outcome: Result<T> = step().await.map_err(E::into);
+        outcome
+    };
+
+    retry_until_pd_responds(&node.runtime, attempt).await
+}
+
+async fn report_floors(node: &NodeContext, pd: &RpcClient) -> Result<()> {
+    let file = &node.cluster_file;
+    let (_, store_id) = file.identity().expect("the store has been admitted");
+
+    let report = StartReport {
+        store_id,
+        floors: file.floors(),
+    };
+    let mut request = StoreHeartbeatRequest::default();
+    report.attach(&mut request);
+
+    match pd.send_store_heartbeat(request).await {
+        Err(error) if error.is_transient() => Err(Error::Pd(error)),
+        // A PD that rejects the report does not wait for one.
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -17,11 +17,11 @@ use store_tasks::{
 };
 
 use super::cluster::{Member, Pd};
-use super::pd_link::retry_until_pd_responds;
+use super::pd_link::{retry_until_pd_has_timestamps, retry_until_pd_responds};
 use super::ports::GrpcPorts;
 use super::{Startup, admission};
 use crate::Result;
-use crate::features::{access_control, floors};
+use crate::features::access_control;
 use crate::regions::{self, RegionParts};
 
 /// How long shutdown waits for the engine to complete admitted writes. Without a quorum they may
@@ -46,7 +46,6 @@ pub(super) async fn start_regions<'a>(
     let node = startup.node;
 
     // The search for stored timestamps reads the Raft log, which the regions are about to open.
-    floors::cover_stored_timestamps(startup.state, &node.runtime.clock).await;
     startup.state.stored_timestamps.release_log().await;
 
     let (event_sender, events) = unbounded();
@@ -153,5 +152,5 @@ async fn catch_up_on_access_policy(startup: &Startup<'_>, pd: &RpcClient) -> Res
     let control = GrpcControl::new(pd.cluster_id(), node.security.clone(), &env);
 
     let attempt = || access_control::catch_up(&gate, pd, &control, &node.runtime);
-    retry_until_pd_responds(&node.runtime, attempt).await
+    retry_until_pd_has_timestamps(node, pd, attempt).await
 }

@@ -1,6 +1,7 @@
 //! The global configuration: named values that clients share under a path of the etcd store.
 //! Requests carry no header, so no cluster id is checked.
 
+use cluster_control::STORE_GENERATION_PREFIX;
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, ServerStreamingSink, UnarySink, WriteFlags};
 use kvproto::etcdserverpb::{RequestOp, TxnRequest};
@@ -138,6 +139,14 @@ impl Service {
     }
 
     async fn load_config(&self, req: &LoadGlobalConfigRequest) -> Result<LoadGlobalConfigResponse> {
+        // A starting store reads its generation. One of release 0.1.4 shows itself by nothing else
+        // until it has a timestamp, so PD would wait for its report forever.
+        let is_generation = |name: &String| name.starts_with(STORE_GENERATION_PREFIX);
+        if req.get_names().iter().any(is_generation) {
+            let now = self.shared.runtime.clock.now();
+            self.shared.store_reports.record_running_store(now);
+        }
+
         let path = path_of(req.get_config_path());
         let look = |etcd: &EtcdState| {
             let mut response = LoadGlobalConfigResponse::default();

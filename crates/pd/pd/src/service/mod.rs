@@ -35,6 +35,7 @@ use security::Gate;
 use crate::access_control::Distribution;
 use crate::health::Monitor;
 use crate::members::{Group, host_stores};
+use crate::old_copy::StoreReports;
 use crate::recovery::Recovery;
 use crate::{Error, Result};
 
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) member: OnceLock<(pdpb::Member, Arc<dyn Group>)>,
     pub(crate) cluster: Cluster,
     pub(crate) oracle: Arc<Oracle>,
+    pub(crate) store_reports: StoreReports,
     pub(crate) gc_reports: GcReports,
     pub(crate) gc_schedule: SharedSchedule,
     pub(crate) scheduler: Scheduler,

@@ -2,6 +2,8 @@
 
 use access::Mode;
 use cluster_control::access_policy::CHECKS_ROLES;
+use cluster_control::extension::Extension as _;
+use cluster_control::floors::StartReport;
 use cluster_control::settings::settings_of;
 use cluster_control::store_warnings::StoreWarnings;
 use grpcio::{
@@ -379,6 +381,12 @@ impl Service {
         mut req: StoreHeartbeatRequest,
     ) -> Result<StoreHeartbeatResponse> {
         self.shared.check_header(req.get_header())?;
+
+        if let Some(report) = StartReport::of(&req) {
+            crate::old_copy::check_floors(&self.shared, report.store_id, report.floors).await;
+            return Ok(StoreHeartbeatResponse::default());
+        }
+
         if !req.has_stats() {
             let text = "invalid store heartbeat: stats are missing";
             return Err(Error::InvalidArgument(text.to_owned()));
@@ -457,6 +465,10 @@ impl Service {
     /// The lowest of all allocators of timestamps; this is the only one.
     async fn min_ts(&self, req: GetMinTSRequest) -> Result<GetMinTSResponse> {
         self.shared.check_header(req.get_header())?;
+
+        let waited = crate::old_copy::wait_for_stores(&self.shared).await;
+        waited.map_err(|_| Error::Stopped)?;
+
         let newest = self.shared.oracle.timestamps(1).await?;
         let mut response = GetMinTSResponse::default();
         response.set_timestamp(newest.to_message());

@@ -105,6 +105,10 @@ pub(super) async fn tso(
                     }
                 }
             }
+
+            let waited = crate::old_copy::wait_for_stores(&service.shared).await;
+            waited.map_err(End::Rejected)?;
+
             let oracle = &service.shared.oracle;
             // Requests before an error still get their responses.
             let outcome = oracle.timestamps_each(&counts, &mut granted).await;

@@ -314,10 +314,13 @@ fn commit_and_kill_store(site: &mut Site) -> u64 {
 fn assert_restored_pd_passes(site: &mut Site, timestamp: u64) {
     restore_copy(site, ONLY_PD);
     site.restart(ONLY_PD);
-    assert!(site.timestamp() < timestamp);
+    site.until_logged(ONLY_PD, "PD server started");
+
+    let (code, output) = site.ctl("--timeout 2s timestamp");
+    assert_eq!(code, 1, "{output}");
 
     site.restart(ONLY_STORE);
-    site.until("PD is ahead of the commit", || site.timestamp() > timestamp);
+    assert!(site.timestamp() > timestamp);
 
     site.until_serving(ONLY_STORE);
     assert_eq!(site.run("txn get account").trim(), "7");
