@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use rand::rngs::StdRng;
 use serde_json::Value;
-use test_cluster::{Addresses, Process, binaries, free_address, pd_api};
+use test_cluster::{Addresses, Process, ProcessClocks, binaries, free_address, pd_api};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::disk::Disk;
@@ -51,6 +51,8 @@ pub(crate) struct Server {
     /// `None` if the user may not mount file systems.
     pub(crate) disk: Option<Disk>,
     pub(crate) page_cache: PageCache,
+    /// `None` if it has the machine's clocks.
+    clocks: Option<ProcessClocks>,
     /// The `tikv-server` of its next start.
     pub(crate) program: PathBuf,
     arguments: Vec<String>,
@@ -69,6 +71,11 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn process(&mut self) -> &mut Process {
         &mut self.process
+    }
+
+    pub(crate) fn clocks(&mut self) -> anyhow::Result<&mut ProcessClocks> {
+        let clocks = self.clocks.as_mut();
+        clocks.context("the server has the machine's clocks")
     }
 
     /// Returns the directory with its log, its configuration and its disk.
@@ -108,6 +115,8 @@ pub(crate) struct Cluster {
     program: PathBuf,
     /// Whether new servers can lose power. The record that this needs slows their writes down.
     pub(crate) tracks_unsynced: bool,
+    /// Whether new servers have clocks of their own, which faults can stop and set.
+    pub(crate) has_own_clocks: bool,
     /// Whether new servers serve the HTTP API.
     pub(crate) has_api: bool,
     /// The sender of its own commands and requests.
@@ -131,10 +140,14 @@ fn spawn(
     api: Option<SocketAddr>,
     home: &Path,
     page_cache: &PageCache,
+    clocks: Option<&ProcessClocks>,
 ) -> anyhow::Result<Process> {
     let mut command = Command::new(program);
     page_cache.track(command.args(arguments))?;
 
+    if let Some(clocks) = clocks {
+        command.envs(clocks.environment(Some(page_cache.library())));
+    }
     if let Some(api) = api {
         command.arg(format!("--api-addr={api}"));
     }
@@ -172,6 +185,7 @@ impl Cluster {
             configs: vec![config],
             program,
             tracks_unsynced: true,
+            has_own_clocks: false,
             has_api: false,
             admin: Identity::default(),
         })
@@ -250,6 +264,7 @@ impl Cluster {
         let disk = (rig != Rig::Plain).then(mount).flatten();
         let mut page_cache = PageCache::new(&home, &data)?;
         page_cache.tracks_unsynced = self.tracks_unsynced;
+        let clocks = self.has_own_clocks.then(ProcessClocks::new).transpose()?;
 
         let listen = Addresses::unused();
         let mut advertised = listen;
@@ -274,13 +289,21 @@ impl Cluster {
             arguments.extend(["--join".to_owned(), first.pd_proxy.to_string()]);
         }
         let api = self.has_api.then(free_address);
-        let process = spawn(&self.program, &arguments, api, &home, &page_cache)?;
+        let process = spawn(
+            &self.program,
+            &arguments,
+            api,
+            &home,
+            &page_cache,
+            clocks.as_ref(),
+        )?;
         self.links.started(number, process.pid());
 
         self.servers.push(Server {
             process,
             disk,
             page_cache,
+            clocks,
             program: self.program.clone(),
             arguments,
             home,
@@ -322,6 +345,7 @@ impl Cluster {
             server.api,
             &server.home,
             &server.page_cache,
+            server.clocks.as_ref(),
         )?;
         self.links.started(number, server.process.pid());
         Ok(())

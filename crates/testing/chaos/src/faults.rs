@@ -18,6 +18,8 @@ const LENGTH_MS: std::ops::Range<u64> = 200..9_000;
 const DELAY_MS: std::ops::Range<u64> = 10..200;
 /// Lag of duplicated traffic, from 0 to longer than the liveness support between stores lasts.
 const REPEAT_MS: std::ops::Range<u64> = 0..1_500;
+/// The jumps of a wall clock. Two opposite ones stay below the skew that `status` reports.
+const CLOCK_JUMPS_SECONDS: [i8; 4] = [-4, -1, 1, 4];
 /// These faults are injected twice as often as the others.
 const FREQUENT: [Fault; 3] = [Fault::Killed, Fault::Paused, Fault::CutOff];
 /// When the quorum is to be kept, the time a server gets to start and catch up before the next
@@ -57,10 +59,14 @@ pub enum Fault {
     ClusterPowerLoss,
     /// Every fsync takes 200 ms.
     DiskSlow,
+    /// A pause during which the monotonic clocks stand still.
+    Suspended,
+    /// The wall clock jumps by a few seconds, and later back.
+    ClockJump,
 }
 
 impl Fault {
-    /// All faults.
+    /// All faults that leave the clocks alone.
     pub const KINDS: &[Fault] = &[
         Fault::Killed,
         Fault::Stopped,
@@ -92,6 +98,8 @@ impl Fault {
             Fault::DiskHangs => "has a stalled disk",
             Fault::DiskFull => "has a full disk",
             Fault::DiskSlow => "has a slow disk",
+            Fault::Suspended => "is suspended",
+            Fault::ClockJump => "has a wrong wall clock",
             Fault::Repeated => "has its traffic duplicated",
             Fault::PowerLoss => "loses power",
             Fault::ClusterPowerLoss => "loses power together with all others",
@@ -119,6 +127,10 @@ impl Fault {
                 | Fault::Disconnected
                 | Fault::Repeated
         )
+    }
+
+    pub(crate) fn needs_own_clocks(self) -> bool {
+        matches!(self, Fault::Suspended | Fault::ClockJump)
     }
 
     fn needs_disk(self) -> bool {
@@ -286,6 +298,15 @@ impl FaultInjector {
             Fault::Killed => process.kill()?,
             Fault::Stopped => process.terminate()?,
             Fault::Paused => process.pause()?,
+            Fault::Suspended => {
+                process.pause()?;
+                cluster.servers[server].clocks()?.begin_suspend();
+            }
+            Fault::ClockJump => {
+                let jump = self.rng.random_range(0..CLOCK_JUMPS_SECONDS.len());
+                let clocks = cluster.servers[server].clocks()?;
+                clocks.set_wall_offset(CLOCK_JUMPS_SECONDS[jump])?;
+            }
             Fault::PowerLoss | Fault::ClusterPowerLoss => {
                 cluster.power_off(&victims, &mut self.rng)?;
             }
@@ -360,8 +381,13 @@ impl FaultInjector {
                 }
                 cluster.restart(server)?;
             }
-            Fault::Paused if process.exit_status()?.is_some() => {}
+            Fault::Paused | Fault::Suspended if process.exit_status()?.is_some() => {}
             Fault::Paused => process.resume()?,
+            Fault::Suspended => {
+                cluster.servers[server].clocks()?.end_suspend()?;
+                cluster.servers[server].process().resume()?;
+            }
+            Fault::ClockJump => cluster.servers[server].clocks()?.set_wall_offset(0)?,
             Fault::CutOff | Fault::Deaf | Fault::Mute | Fault::Slow | Fault::Repeated => {
                 for other in 0..cluster.servers.len() {
                     cluster.links.heal(server, other);

@@ -277,6 +277,7 @@ impl<'a> Run<'a> {
             .faults
             .iter()
             .any(|fault| fault.loses_unsynced_writes());
+        cluster.has_own_clocks = profile.faults.iter().any(|fault| fault.needs_own_clocks());
         let rig = match profile.faults.iter().any(|fault| fault.needs_proxies()) {
             true => Rig::NetworkAndDisk,
             false => Rig::Disk,

@@ -28,7 +28,7 @@ const SMALL_VALUE_BYTES: u64 = 4 * KIB;
 /// The writers that keep the data changing. Every seed has at least one for each key mode.
 const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
 
-const NOT_BESIDE_DRILLS: [Operation; 7] = [
+const NOT_BESIDE_DRILLS: [Operation; 8] = [
     // They take servers or replicas away, which a drill counts on.
     Operation::Recovery,
     Operation::Upgrade,
@@ -38,6 +38,7 @@ const NOT_BESIDE_DRILLS: [Operation; 7] = [
     Operation::DestroyRange,
     // They keep their state in PD, and a drill may lose PD's data.
     Operation::BackupChain,
+    Operation::RacingBackups,
     Operation::LogBackup,
 ];
 
@@ -138,6 +139,8 @@ impl Profile {
             | Operation::LogBackup
             | Operation::Undo
             | Operation::CarelessTenant
+            | Operation::RawAmongTransactions
+            | Operation::RacingBackups
             | Operation::Watch => true,
             _ if STEADY_WRITERS.contains(operation) => true,
             // Each takes much of a run, in which no fault is injected.
@@ -147,6 +150,11 @@ impl Profile {
         };
         let mut operations = Vec::from_iter(Operation::ALL.into_iter().filter(is_picked));
         operations.retain(|operation| operation.is_possible_with(api));
+
+        // The raw calls of the last release see and delete the entries of transactions.
+        if operations.contains(&Operation::Upgrade) {
+            operations.retain(|operation| *operation != Operation::RawAmongTransactions);
+        }
 
         // A recovery loses two servers, and must leave every region a replica while replicas move.
         let servers = match operations.contains(&Operation::Recovery) {
@@ -158,6 +166,15 @@ impl Profile {
         let mut faults = subset(Fault::KINDS, one_of(&[0.1, 0.4], rng), rng);
         faults
             .retain(|fault| value_bytes_max == SMALL_VALUE_BYTES || !fault.loses_unsynced_writes());
+
+        if seed % 4 >= 2 {
+            faults.push(Fault::Suspended);
+
+            // Raw values expire by their store's clock, and the model knows only the right time.
+            if !operations.contains(&Operation::RawWriteWithTtl) {
+                faults.push(Fault::ClockJump);
+            }
+        }
 
         let compactions = match operations.contains(&Operation::Compaction) {
             true => Compactions::Frequent,

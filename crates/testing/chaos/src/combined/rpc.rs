@@ -125,6 +125,7 @@ requests! {
     "KvScanLock", ScanLockRequest, ScanLockResponse, kv_scan_lock_async_opt, read_option;
     "MvccGetByKey", MvccGetByKeyRequest, MvccGetByKeyResponse,
         mvcc_get_by_key_async_opt, read_option;
+    "RawGet", RawGetRequest, RawGetResponse, raw_get_async_opt, read_option;
     "RawScan", RawScanRequest, RawScanResponse, raw_scan_async_opt, read_option;
     "KvPrewrite", PrewriteRequest, PrewriteResponse, kv_prewrite_async_opt, write_option;
     "KvFlush", FlushRequest, FlushResponse, kv_flush_async_opt, write_option;

@@ -94,6 +94,11 @@ impl PageCache {
         variables
     }
 
+    /// Returns the compiled shim.
+    pub(crate) fn library(&self) -> &Path {
+        &self.shim
+    }
+
     fn listings(&self) -> PathBuf {
         self.journal.with_file_name("synced-entries")
     }

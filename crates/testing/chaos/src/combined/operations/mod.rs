@@ -12,8 +12,10 @@ mod ingest;
 pub(super) mod locks;
 mod log_backup;
 mod log_replay;
+mod racing_backups;
 mod ranges;
 mod raw;
+mod raw_among_transactions;
 pub(super) mod reads;
 pub(super) mod regions;
 mod tool;
@@ -87,11 +89,15 @@ pub(super) enum Operation {
     Upgrade,
     /// The move to another PD; see `pd_move`.
     PdMove,
+    /// Raw puts, gets, scans and range deletions within the transactional tables of API V1.
+    RawAmongTransactions,
+    /// Two backups by `tikv-ctl` that start together, with one destination.
+    RacingBackups,
 }
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 30] = [
+    pub(super) const ALL: [Operation; 32] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
@@ -122,6 +128,8 @@ impl Operation {
         Operation::Recovery,
         Operation::Upgrade,
         Operation::PdMove,
+        Operation::RawAmongTransactions,
+        Operation::RacingBackups,
     ];
 
     pub(super) fn is_possible_with(self, api: Api) -> bool {
@@ -142,6 +150,7 @@ impl Operation {
             | Operation::Flashback
             | Operation::Gc => api != Api::V1Ttl,
             Operation::RawWriteWithTtl => api != Api::V1,
+            Operation::RawAmongTransactions => api == Api::V1,
             _ => true,
         }
     }
@@ -157,12 +166,15 @@ impl Operation {
             | Operation::Application
             | Operation::Http => 200,
             Operation::Pipelined | Operation::Watch => 600,
-            Operation::Split | Operation::Merge | Operation::Gc => 1_000,
+            Operation::Split
+            | Operation::Merge
+            | Operation::Gc
+            | Operation::RawAmongTransactions => 1_000,
             Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
             Operation::DestroyRange | Operation::Compaction | Operation::MoveReplica => 3_000,
             Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
             Operation::Undo | Operation::CarelessTenant => 5_000,
-            Operation::BackupChain | Operation::LogBackup => 8_000,
+            Operation::BackupChain | Operation::LogBackup | Operation::RacingBackups => 8_000,
             Operation::LogPurge | Operation::Recovery | Operation::Upgrade | Operation::PdMove => {
                 return None;
             }
@@ -197,6 +209,8 @@ impl Operation {
             Operation::Restore => backup::back_up_and_restore(world, rng).await,
             Operation::BackupChain => backup_chain::run(world, rng).await,
             Operation::LogBackup => log_backup::run(world, rng).await,
+            Operation::RacingBackups => racing_backups::run(world).await,
+            Operation::RawAmongTransactions => raw_among_transactions::run(world, rng).await,
             Operation::Watch => watch::run(world, rng).await,
             Operation::Undo => undo::run(world, rng).await,
             Operation::CarelessTenant => careless::run(world, rng).await,
