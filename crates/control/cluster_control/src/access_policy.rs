@@ -40,7 +40,7 @@ pub struct AccessReport {
     pub own_names: Vec<String>,
     /// The names by which it recognizes a node.
     pub node_names: BTreeSet<String>,
-    /// Whether it is a store with an empty `backup.allowed-storage`.
+    /// Whether it is a store that lets clients name any backup storage.
     pub allows_any_storage: bool,
 }
 
