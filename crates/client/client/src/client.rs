@@ -166,8 +166,8 @@ impl Client {
         Ok(Transaction::new(snapshot, started_at, options))
     }
 
-    /// Returns the latest committed value of a transactional key. Unless the key is locked, it
-    /// needs no timestamp, and so is a single request.
+    /// Returns the value of a transactional key, as a new [`snapshot`](Self::snapshot) would.
+    /// Unless the key is locked, it needs no timestamp, and so is a single request.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         let latest = Snapshot::new(self.clone(), TimeStamp::max());
         latest.get(key).await

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kvproto::kvrpcpb::{BatchGetRequest, Context, GetRequest, KeyError, KvPair, LockInfo};
+use kvproto::kvrpcpb::{
+    BatchGetRequest, Context, GetRequest, IsolationLevel, KeyError, KvPair, LockInfo,
+};
 use txn_types::{TimeStamp, reserved, set_read_limit};
 
 use crate::attempts::Attempts;
@@ -122,9 +124,24 @@ impl Snapshot {
                 request.set_key(key.to_vec());
                 request.set_need_commit_ts(true);
                 request.set_version(self.ts.into_inner());
+
+                // Under snapshot isolation, a read at the maximum timestamp passes a primary lock,
+                // although its transaction may commit below a write that the caller has seen. At
+                // this level, the store reports every lock that changes the key as a conflict.
+                if self.ts.is_max() {
+                    let level = IsolationLevel::RCCheckTS;
+                    request.mut_context().set_isolation_level(level);
+                }
                 request
             };
             let mut response = router.call(key, &mut attempts, request).await?;
+
+            // At the maximum timestamp, each new lock on a busy key would block the read again.
+            let error = response.get_error();
+            if self.ts.is_max() && (error.has_conflict() || error.has_locked()) {
+                let current = self.client.snapshot().await?;
+                return Box::pin(current.get_versioned(key)).await;
+            }
 
             let locks = locks_in(response.error.take(), &mut [])?;
             if locks.is_empty() {
@@ -135,11 +152,6 @@ impl Snapshot {
                 return Ok((!response.not_found).then_some(stored));
             }
 
-            // At the maximum timestamp, each new async commit on a busy key would block the read.
-            if self.ts.is_max() {
-                let current = self.client.snapshot().await?;
-                return Box::pin(current.get_versioned(key)).await;
-            }
             reader.resolve_or_wait(locks, &mut attempts).await?;
         }
     }

@@ -115,9 +115,15 @@ fn written_key_is_validated_on_request() {
     );
 }
 
+enum Read {
+    WithTimestamp,
+    WithoutTimestamp,
+}
+
 /// The commit request is held up after the validation.
-#[test]
-fn later_write_of_a_read_key_is_ordered_after_the_commit() {
+#[test_case(Read::WithTimestamp; "snapshot")]
+#[test_case(Read::WithoutTimestamp; "client get")]
+fn later_write_of_a_read_key_is_ordered_after_the_commit(read: Read) {
     let world = World::new(1, &[]);
     let rival = world.client();
 
@@ -139,12 +145,17 @@ fn later_write_of_a_read_key_is_ordered_after_the_commit() {
         world.sleep(LOCK_TTL / 100).await;
 
         let commit_ts = takeover.commit().await.unwrap();
-        (commit_ts, text_of(&rival, "work").await)
+
+        let work = match read {
+            Read::WithTimestamp => rival.snapshot().await.unwrap().get("work").await,
+            Read::WithoutTimestamp => rival.get("work").await,
+        };
+        (commit_ts, work.unwrap())
     };
     let (fenced_ts, (takeover_ts, work)) = world.run(join(fenced.commit(), take_over_and_read));
 
     assert!(fenced_ts.unwrap() < takeover_ts);
-    assert_eq!(work.as_deref(), Some("written"));
+    assert_eq!(work.unwrap(), b"written");
 }
 
 #[derive(Clone, Copy)]
