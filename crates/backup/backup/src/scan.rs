@@ -6,7 +6,9 @@ use api_version::{ApiV2, ApiVersion, KvFormat as _, RawValue};
 use cluster_control::{Contents, DigestRequest};
 use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
-use mvcc::{IsolationLevel, POINTER_DISTANCE_MIN, ReplicaRead, check_lock_conflict};
+use mvcc::{
+    IsolationLevel, POINTER_DISTANCE_MIN, ReplicaRead, TxnEntries, check_lock_conflict, user_key_in,
+};
 use txn_types::reserved::is_encoded_reserved;
 use txn_types::{
     Key, KeyRange, LastChange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType,
@@ -133,6 +135,8 @@ impl TxnScan {
     pub(crate) fn check_locks(&self, snapshot: &impl Snapshot, range: &KeyRange) -> Result<()> {
         let mut locks = iter_of(snapshot, Cf::Lock, range)?;
         while locks.valid() {
+            user_key_of(Cf::Lock, locks.key())?;
+
             if let LockValue::Exclusive(lock) = LockValue::parse(locks.value())? {
                 self.check_lock(&Key::from_encoded_slice(locks.key()), &lock)?;
             }
@@ -152,7 +156,7 @@ impl TxnScan {
         let mut records = iter_of(snapshot, Cf::Write, range)?;
         let (mut values, mut key) = (iter_of(snapshot, Cf::Default, range)?, Vec::new());
         while records.valid() {
-            Key::truncate_ts_for(records.key())?.clone_into(&mut key);
+            user_key_of(Cf::Write, records.key())?.clone_into(&mut key);
             if part.is_full() {
                 return Ok(Some(key));
             }
@@ -271,15 +275,12 @@ impl RawScan {
         let has_versions = self.from == ApiVersion::V2;
 
         let mut entries = iter_of(snapshot, self.cf, range)?;
-        let mut txn_values = self
-            .skips_txn_values()
-            .then(|| TxnValues::of(snapshot))
-            .transpose()?;
+        let mut txn_entries = TxnEntries::of(snapshot);
 
         let mut key = Vec::new();
         while entries.valid() {
-            if let Some(txn_values) = &mut txn_values
-                && txn_values.has(entries.key())?
+            if self.skips_txn_values()
+                && txn_entries.has_entry(self.cf, entries.key(), entries.value())?
             {
                 entries.next()?;
                 continue;
@@ -357,59 +358,20 @@ impl RawScan {
     }
 }
 
-/// Tells the long values of transactions from raw keys, with which they share the default column
-/// family under API V1.
-///
-/// The form of a key cannot decide, because a raw key may have any form. An entry is a
-/// transaction's if its user key also has a write record or a lock.
-struct TxnValues<I> {
-    records: I,
-    locks: I,
-}
-
-impl<I: EngineIterator> TxnValues<I> {
-    fn of<S: Snapshot<Iter = I>>(snapshot: &S) -> Result<Self> {
-        let whole_region = KeyRange::default();
-
-        Ok(TxnValues {
-            records: iter_of(snapshot, Cf::Write, &whole_region)?,
-            locks: iter_of(snapshot, Cf::Lock, &whole_region)?,
-        })
-    }
-
-    /// The keys of successive calls must ascend.
-    fn has(&mut self, stored_key: &[u8]) -> Result<bool> {
-        let Some(key) = encoded_key_in(stored_key) else {
-            return Ok(false);
-        };
-
-        advance_to(&mut self.records, key)?;
-        if self.records.valid() && Key::is_user_key_eq(self.records.key(), key) {
-            return Ok(true);
-        }
-
-        advance_to(&mut self.locks, key)?;
-        Ok(self.locks.valid() && self.locks.key() == key)
-    }
+/// Returns the encoded user key of a lock or a write record. Fails for a raw key of API V1.
+fn user_key_of(cf: Cf, stored_key: &[u8]) -> Result<&[u8]> {
+    user_key_in(cf, stored_key).ok_or_else(|| {
+        Error::Failed(format!(
+            "the column family {cf} has raw keys, which no backup can hold; a backup of only raw \
+             keys takes those of the default column family"
+        ))
+    })
 }
 
 /// Returns the encoded user key of a stored key that has the form of a version.
 fn encoded_key_in(stored_key: &[u8]) -> Option<&[u8]> {
     let key = Key::truncate_ts_for(stored_key).ok()?;
     Key::raw_from_encoded(key).is_ok().then_some(key)
-}
-
-/// Moves forward to the first entry at or above `key`.
-fn advance_to(entries: &mut impl EngineIterator, key: &[u8]) -> Result<()> {
-    for _ in 0..STEPS_MAX {
-        if !entries.valid() || entries.key() >= key {
-            return Ok(());
-        }
-        entries.next()?;
-    }
-
-    entries.seek(key)?;
-    Ok(())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod reader;
 mod scanner;
 mod statistics;
 mod txn;
+mod txn_entries;
 mod view;
 
 pub use conflict::{IsolationLevel, ReplicaRead, check_lock_conflict};
@@ -22,6 +23,7 @@ pub use scanner::ranges::{RangesScanner, ScanRange};
 pub use scanner::{Direction, KvPair, Row, Scanner, Step, Stop};
 pub use statistics::{CfStatistics, Statistics};
 pub use txn::{MvccTxn, PendingLock};
+pub use txn_entries::{TxnEntries, user_key_in};
 pub use view::{ReadView, ValueEntry};
 
 /// From this distance on, a client's read follows the last-change pointer of a record.

@@ -19,6 +19,7 @@ mod mvcc_debug;
 mod own_thread;
 mod pipelined;
 mod range_budget;
+mod range_deletion;
 mod range_reads;
 mod raw;
 mod read_index;

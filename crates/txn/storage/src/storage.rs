@@ -9,11 +9,11 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use api_version::{ApiVersion, CommandKind, KvFormat};
+use api_version::{CommandKind, KvFormat};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::Cf;
 use futures::future::{Either, ready};
-use kv::{Engine, Modify, SnapshotContext};
+use kv::{Engine, SnapshotContext};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use runtime::Runtime;
@@ -26,11 +26,10 @@ use crate::deadline::Deadline;
 use crate::flow_control::FlowControl;
 use crate::limits::{Limits, ReadBudget, check_key_range, invalid_range};
 use crate::memory::MemoryQuota;
+use crate::range_deletion::{KeyKind, Layout, RangeDeletion};
 use crate::raw::CausalTs;
 use crate::read_pool::{ReadPool, ReadTicket};
-use crate::stored_ranges::transactional_ranges;
-use crate::txn::command::{Stamp, TxnCommand};
-use crate::txn::range_deletions::DELETE_RANGE;
+use crate::txn::command::TxnCommand;
 use crate::txn::scheduler::{Scheduler, SchedulerParts};
 use crate::{Config, Result};
 
@@ -315,7 +314,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 
     /// Deletes every version, lock and write record in `[start, end)`, ignoring in-flight
-    /// transactions. The bounds are encoded user keys. Nothing happens until the future is polled.
+    /// transactions. Raw keys stay. The bounds are encoded user keys. Nothing happens until the
+    /// future is polled.
     ///
     /// With `notify_only`, it only checks that the region would accept the request, and deletes
     /// nothing.
@@ -323,6 +323,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// # Errors
     ///
     /// - `InvalidRange` if `end` is empty or less than `start`.
+    /// - `InvalidRequest` if raw and transactional keys alternate too often for one write.
     /// - `KeyTooLarge` if a bound exceeds `max-key-size`.
     /// - The [common errors](Storage#errors) of writes.
     ///
@@ -362,21 +363,25 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 return Ok(());
             }
 
-            let modifies = range_deletions(F::TAG, &start, &end);
-            if notify_only || modifies.is_empty() {
+            let deletion = RangeDeletion {
+                kind: KeyKind::Transactional,
+                layout: Layout::of(F::TAG),
+                ranges: transactional_ranges(&start, &end),
+            };
+            if notify_only || deletion.ranges.is_empty() {
                 let deadline = Deadline::of(&ctx, this.scheduler.clock());
                 let view = SnapshotContext::new(ctx);
                 return this.scheduler.snapshot(view, &deadline).await.map(drop);
             }
             this.scheduler
-                .run_blind(DELETE_RANGE, ctx, modifies, Stamp::None, &[], tracker)
+                .run_range_deletion(ctx, deletion, &[], tracker)
                 .await
         }
     }
 
     fn check_delete_range(&self, ctx: &Context, start: &Key, end: &Key) -> Result<()> {
-        // The deletion does not inspect the data, so it would also delete keys of another key mode
-        // or keyspace in the range.
+        // Under API V2 the deletion does not inspect the data, so it would also delete keys of
+        // another key mode or keyspace in the range.
         check_txn_range(
             F::TAG,
             ctx,
@@ -439,40 +444,26 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 }
 
-/// Returns the deletions of a transactional range, without its reserved keys.
-fn range_deletions(api_version: ApiVersion, start: &Key, end: &Key) -> Vec<Modify> {
-    let (Ok(user_start), Ok(user_end)) = (start.to_raw(), end.to_raw()) else {
-        return deletions_of_part(api_version, start.clone(), end.clone());
+/// Returns the stored ranges of `[start, end)` in each column family, without the reserved keys.
+fn transactional_ranges(start: &Key, end: &Key) -> Vec<(Cf, KeyRange)> {
+    // An empty start is a key here, which has an encoding like any other.
+    let encode = |part: &KeyRange| KeyRange {
+        start: Key::from_raw(&part.start).into_encoded(),
+        end: Key::from_raw(&part.end).into_encoded(),
     };
 
-    let mut modifies = Vec::new();
-    for part in reserved::parts_around(KeyRange::new(&user_start, &user_end)) {
-        let start = Key::from_raw(&part.start);
-        let end = Key::from_raw(&part.end);
-
-        modifies.extend(deletions_of_part(api_version, start, end));
-    }
-    modifies
-}
-
-/// Returns the deletions of one range in each column family.
-fn deletions_of_part(api_version: ApiVersion, start: Key, end: Key) -> Vec<Modify> {
-    let mut modifies = vec![
-        Modify::DeleteRange(Cf::Lock, start.clone(), end.clone()),
-        Modify::DeleteRange(Cf::Write, start.clone(), end.clone()),
-    ];
-
-    match (api_version, start.to_raw(), end.to_raw()) {
-        // The encoded range would include raw keys above its end.
-        (ApiVersion::V1, Ok(user_start), Ok(user_end)) => {
-            for range in transactional_ranges(&user_start, &user_end) {
-                let start = Key::from_encoded(range.start);
-                let end = Key::from_encoded(range.end);
-
-                modifies.push(Modify::DeleteRange(Cf::Default, start, end));
-            }
+    let parts: Vec<KeyRange> = match (start.to_raw(), end.to_raw()) {
+        (Ok(user_start), Ok(user_end)) => {
+            reserved::parts_around(KeyRange::new(&user_start, &user_end))
+                .iter()
+                .map(encode)
+                .collect()
         }
-        _ => modifies.push(Modify::DeleteRange(Cf::Default, start, end)),
-    }
-    modifies
+        _ => vec![KeyRange::new(start.as_encoded(), end.as_encoded())],
+    };
+
+    parts
+        .iter()
+        .flat_map(|part| [Cf::Lock, Cf::Write, Cf::Default].map(|cf| (cf, part.clone())))
+        .collect()
 }

@@ -1,4 +1,4 @@
-//! Maps a range of user keys to the stored keys that its deletion covers. No IO.
+//! Maps a range of user keys to the stored keys that `UnsafeDestroyRange` covers. No IO.
 //!
 //! API V1 stores raw keys as they are, among the encoded keys of transactions. The encoding puts a
 //! marker of at least `0xF7` after the first eight bytes, so the two kinds sort differently:
@@ -41,7 +41,7 @@ pub fn destroyed_ranges(api_version: ApiVersion, start: &[u8], end: &[u8]) -> Ve
 }
 
 /// Returns ranges with all encoded keys of `[start, end)`, and without the raw keys from `end` on.
-pub(crate) fn transactional_ranges(start: &[u8], end: &[u8]) -> Vec<KeyRange> {
+fn transactional_ranges(start: &[u8], end: &[u8]) -> Vec<KeyRange> {
     ranges_up_to(Key::from_raw(start).as_encoded(), end)
 }
 

@@ -70,6 +70,7 @@ mod replica_reads;
 mod replicas;
 mod router;
 mod rust_client;
+mod safe_defaults;
 mod security;
 mod servers;
 mod shared_bank;

@@ -13,11 +13,12 @@ use futures::future::{Either, ready};
 use kv::{Engine, Snapshot};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
+use mvcc::TxnEntries;
 use tracker::TrackerHandle;
 use txn_types::Key;
 
 use super::view::RawView;
-use super::{format, raw_cf, stripe};
+use super::{format, lookalikes, raw_cf, stripe};
 use crate::txn::command::{Stamp, WriteCommand, WriteContext, WriteResult};
 use crate::{Result, Storage};
 
@@ -58,6 +59,12 @@ struct CompareAndSwap<F> {
     format: PhantomData<F>,
 }
 
+impl<F: KvFormat> CompareAndSwap<F> {
+    fn imitated_key(&self) -> Option<&[u8]> {
+        lookalikes::imitated_key::<F>(self.cf, self.key.as_encoded())
+    }
+}
+
 impl<F: KvFormat> WriteCommand for CompareAndSwap<F> {
     type Output = CasResult;
 
@@ -68,7 +75,10 @@ impl<F: KvFormat> WriteCommand for CompareAndSwap<F> {
     }
 
     fn keys(&self) -> Vec<&[u8]> {
-        vec![self.key.as_encoded(), &self.stripe]
+        let mut keys = vec![self.key.as_encoded(), &self.stripe];
+
+        keys.extend(self.imitated_key());
+        keys
     }
 
     fn write_bytes(&self) -> usize {
@@ -103,6 +113,13 @@ impl<F: KvFormat> WriteCommand for CompareAndSwap<F> {
             None if previous.is_none() => None,
             None => Some(format::delete::<F>(self.cf, &self.raw_key)),
         };
+
+        if let Some(modify) = &modify
+            && self.imitated_key().is_some()
+        {
+            lookalikes::check(&mut TxnEntries::of(&snapshot), modify)?;
+        }
+
         let mut result = WriteResult::unchanged(CasResult { previous, succeed });
         result.modifies.extend(modify);
         Ok(result)

@@ -6,6 +6,9 @@
 //! Every write takes the latches of its keys, whatever flags the request sets. That makes a
 //! compare-and-swap atomic with respect to all of them. A range deletion cannot latch its keys, and
 //! takes the stripe latches of its region instead (`stripe`).
+//!
+//! In API V1, raw pairs share the column families with transactions. Reads and range deletions pass
+//! over the entries of those, and a write is rejected if one has its key (`lookalikes.rs`).
 //! Must never: interpret a value beyond the suffix that the store's format adds to it.
 
 mod cas;
@@ -13,6 +16,7 @@ mod causal_ts;
 mod checksum;
 mod expiry;
 mod format;
+mod lookalikes;
 mod reads;
 mod view;
 mod writes;

@@ -4,18 +4,20 @@
 //! the others, a scan steps a few times and then seeks: most keys have few versions, but a hot key
 //! must not cost its whole history. A reverse scan, which reaches the newest version last, steps
 //! back while the key is the same, and seeks to the newest version if that takes too many steps.
-//! Must never: return a deleted or expired value, or a version that is not the newest.
+//! Must never: return a deleted or expired value, a version that is not the newest, or an entry of
+//! a transaction.
 
 use std::marker::PhantomData;
 
 use api_version::{KvFormat, RawValue};
 use engine_traits::{Cf, EngineIterator, IterOptions, ReadOptions};
 use kv::Snapshot;
-use mvcc::Direction;
+use mvcc::{Direction, TxnEntries};
 use txn_types::Key;
 
 use super::{RawKvPair, format};
 use crate::Result;
+use crate::range_deletion::Layout;
 use crate::reads::{SCAN_YIELD_KEYS, yield_now};
 
 /// Number of versions of one key that a scan steps over before it seeks.
@@ -60,6 +62,12 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
         if F::HAS_VERSIONS {
             return self.newest_of(&key, f);
         }
+        if Layout::of(F::TAG) == Layout::Mixed
+            && TxnEntries::of(self.snapshot).has_key(self.cf, &key)?
+        {
+            return Ok(None);
+        }
+
         let options = ReadOptions {
             fill_cache: self.fill_cache,
             ..ReadOptions::default()
@@ -94,7 +102,7 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
         upper: Option<&[u8]>,
         direction: Direction,
         key_only: bool,
-    ) -> Result<RawScanner<S::Iter, F>> {
+    ) -> Result<RawScanner<'s, S, F>> {
         let upper = match (lower, upper) {
             // Engines want bounds in order.
             (Some(lower), Some(upper)) => Some(lower.max(upper)),
@@ -105,8 +113,9 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
             lower: lower.map(bound),
             upper: upper.map(bound),
             fill_cache: self.fill_cache,
-            // With TTL, the stored value says whether the key has expired.
-            key_only: key_only && !F::IS_TTL_ENABLED,
+            // The stored value says whether the key has expired, and whether it is a lock or a
+            // write record.
+            key_only: key_only && !F::IS_TTL_ENABLED && self.cf == Cf::Default,
             ..IterOptions::default()
         };
         let mut iter = self.snapshot.iter(self.cf, options)?;
@@ -116,6 +125,8 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
         };
         Ok(RawScanner {
             iter,
+            cf: self.cf,
+            txn_entries: TxnEntries::of(self.snapshot),
             direction,
             key_only,
             now_secs: self.now_secs,
@@ -135,8 +146,11 @@ fn visible<F: KvFormat>(stored: &[u8], now_secs: u64) -> Result<Option<RawValue<
 }
 
 /// An iterator over the raw keys of a range.
-pub(super) struct RawScanner<I, F> {
-    iter: I,
+pub(super) struct RawScanner<'s, S: Snapshot, F> {
+    iter: S::Iter,
+    cf: Cf,
+    /// The entries to pass over; only in API V1.
+    txn_entries: TxnEntries<'s, S>,
     direction: Direction,
     key_only: bool,
     now_secs: u64,
@@ -152,7 +166,7 @@ pub(super) struct RawScanner<I, F> {
     format: PhantomData<F>,
 }
 
-impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
+impl<S: Snapshot, F: KvFormat> RawScanner<'_, S, F> {
     /// The next pair; its value is empty when only keys are wanted.
     pub(super) async fn next(&mut self) -> Result<Option<RawKvPair>> {
         while self.valid {
@@ -174,7 +188,17 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
 
     /// Without versions an entry is a key.
     fn next_entry(&mut self) -> Result<Option<RawKvPair>> {
-        let found = self.pair(self.iter.key(), self.iter.value())?;
+        let key = self.iter.key();
+        let value = self.iter.value();
+
+        let is_transactional = Layout::of(F::TAG) == Layout::Mixed
+            && self.txn_entries.has_entry(self.cf, key, value)?;
+        let found = if is_transactional {
+            None
+        } else {
+            self.pair(key, value)?
+        };
+
         match self.direction {
             Direction::Forward => self.step_forward()?,
             Direction::Backward => self.step_back()?,

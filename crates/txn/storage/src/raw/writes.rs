@@ -1,23 +1,24 @@
 //! Raw writes: put, delete, their batch forms, and delete range.
 //!
-//! These are blind writes. They take latches to exclude a compare-and-swap of the same key, and
-//! because in API V2 the order of versions must be the order in which the writes are applied.
+//! Puts and deletes are blind writes, except those of `lookalikes.rs`. They take latches to exclude
+//! a compare-and-swap of the same key, and because in API V2 the order of versions must be the
+//! order in which the writes are applied.
 //! Must never: write part of a batch.
 
 use std::future::Future;
 
 use api_version::{CommandKind, KvFormat};
-use engine_traits::Cf;
 use futures::future::{Either, ready};
 use kv::{Engine, Modify};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use tracker::TrackerHandle;
-use txn_types::Key;
+use txn_types::{Key, KeyRange};
 
+use super::lookalikes::{CheckedWrite, imitated_key};
 use super::{RawKvPair, format, raw_cf, stripe};
 use crate::limits::check_range;
-use crate::txn::command::Stamp;
+use crate::range_deletion::{KeyKind, Layout, RangeDeletion};
 use crate::{Error, Result, Storage};
 
 impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
@@ -31,6 +32,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// - `KeyTooLarge` or `ValueTooLarge` if the pair exceeds the size limits.
     /// - `TtlNotEnabled` if `ttl` is not zero and the store's format has no TTL.
     /// - `InvalidCf` if `cf` is unknown, and `CfDeprecated` if it is not empty in API V2.
+    /// - `InvalidRequest` if the key is the stored form of a transactional key in API V1.
     /// - `MaxTimestampNotSynced` if no causal timestamp is available in API V2.
     /// - The [common errors](Storage#errors) of writes.
     ///
@@ -122,12 +124,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 
     /// Deletes the raw keys in `[start, end)` of one column family, in API V2 with all their
-    /// versions. An empty `end` means the end of the region.
+    /// versions. An empty `end` means the end of the region. Transactional keys stay.
     ///
     /// # Errors
     ///
     /// - `InvalidRange` if `start` is greater than a non-empty `end`.
     /// - `KeyTooLarge` if a bound exceeds `max-key-size`.
+    /// - `InvalidRequest` if raw and transactional keys alternate too often for one write.
     /// - `InvalidCf` or `CfDeprecated`, as for [`Storage::raw_put`].
     /// - The [common errors](Storage#errors) of writes.
     pub fn raw_delete_range(
@@ -138,8 +141,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         end: Vec<u8>,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, F> {
-        let modifies = match self.range_modifies(&ctx, &cf, &start, &end) {
-            Ok(modifies) => modifies,
+        let deletion = match self.raw_range_deletion(&ctx, &cf, &start, &end) {
+            Ok(deletion) => deletion,
             Err(error) => return Either::Left(ready(Err(error))),
         };
 
@@ -147,10 +150,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let stripes = stripe::all(ctx.get_region_id());
         let latches: Vec<&[u8]> = stripes.iter().map(Vec::as_slice).collect();
 
-        let kind = "raw_delete_range";
         let write = self
             .scheduler
-            .run_blind(kind, ctx, modifies, Stamp::None, &latches, tracker);
+            .run_range_deletion(ctx, deletion, &latches, tracker);
         Either::Right(write)
     }
 
@@ -167,6 +169,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             Err(error) => return Either::Left(ready(Err(error))),
         };
 
+        let is_lookalike =
+            |modify: &Modify| imitated_key::<F>(modify.cf(), modify.key().as_encoded()).is_some();
+        if modifies.iter().any(is_lookalike) {
+            let write = self.scheduler.run(CheckedWrite { ctx, modifies }, tracker);
+
+            // This is rare, so it is boxed to keep the future of a blind write small.
+            return Either::Right(Either::Left(Box::pin(write)));
+        }
+
         let keys: Vec<Key> = modifies.iter().map(Modify::key).cloned().collect();
         let latches: Vec<&[u8]> = keys.iter().map(Key::as_encoded).collect();
 
@@ -174,7 +185,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let write = self
             .scheduler
             .run_blind(kind, ctx, modifies, stamp, &latches, tracker);
-        Either::Right(write)
+        Either::Right(Either::Right(write))
     }
 
     fn put_modifies(
@@ -229,28 +240,35 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             .collect())
     }
 
-    fn range_modifies(
+    fn raw_range_deletion(
         &self,
         ctx: &Context,
         cf: &str,
         start: &[u8],
         end: &[u8],
-    ) -> Result<Vec<Modify>> {
+    ) -> Result<RangeDeletion> {
         let bound = Some(end).filter(|end| !end.is_empty());
         self.check_raw_range(CommandKind::RawDeleteRange, ctx, Some(start), bound)?;
         self.limits.check_raw_bound(start)?;
         self.limits.check_raw_bound(end)?;
         check_range(start, bound)?;
-        let cf: Cf = raw_cf::<F>(cf)?;
-        if bound == Some(start) {
-            return Ok(Vec::new());
-        }
-        // The engine also takes an empty end to mean the end of the region.
-        let end = bound.map_or_else(|| Key::from_encoded(Vec::new()), format::encode_key::<F>);
-        Ok(vec![Modify::DeleteRange(
-            cf,
-            format::encode_key::<F>(start),
-            end,
-        )])
+        let cf = raw_cf::<F>(cf)?;
+
+        let stored = |key: &[u8]| format::encode_key::<F>(key).into_encoded();
+        let range = KeyRange {
+            start: stored(start),
+            end: bound.map(stored).unwrap_or_default(),
+        };
+
+        let is_empty = bound == Some(start);
+        Ok(RangeDeletion {
+            kind: KeyKind::Raw,
+            layout: Layout::of(F::TAG),
+            ranges: if is_empty {
+                Vec::new()
+            } else {
+                vec![(cf, range)]
+            },
+        })
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt as _, TryFutureExt as _};
+use kv::Modify;
 
 use crate::flow_control::{Hold, ends_transaction};
 use crate::memory::{MemoryLease, REQUEST_OVERHEAD};
@@ -23,6 +24,13 @@ pub(super) struct Weight {
 }
 
 impl Weight {
+    pub(super) fn of(modifies: &[Modify]) -> Weight {
+        Weight {
+            keys: modifies.len(),
+            bytes: modifies.iter().map(Modify::size).sum(),
+        }
+    }
+
     /// Returns the memory to charge. The fixed request overhead covers a few keys.
     pub(super) fn memory(self) -> usize {
         let keys = self.keys.saturating_mul(KEY_BYTES);

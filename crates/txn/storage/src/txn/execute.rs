@@ -28,7 +28,7 @@ use kvproto_core::kvrpcpb::Context;
 use lock_manager::{LockManager, ReleasedLock};
 use runtime::Instant;
 use tracker::TrackerHandle;
-use txn_types::{Key, KeyRange, LockValue, TimeStamp, hull};
+use txn_types::{Key, LockValue, TimeStamp};
 
 use super::command::{Stamp, WriteCommand};
 use super::confirmation::{Claim, Confirmation, Effect};
@@ -36,10 +36,11 @@ use super::early_response::Early;
 use super::inline_task::Place;
 use super::latch::LatchSet;
 use super::latch_guard::{InFlight, LatchGuard};
-use super::range_deletions::{DELETE_RANGE, Generation};
+use super::range_deletions::Generation;
 use super::scheduler::Scheduler;
 use super::stages::Submission;
 use crate::deadline::Deadline;
+use crate::range_deletion::{Layout, RangeDeletion};
 use crate::{Error, Result, metrics};
 
 /// Runs a command. Returns its output, or `None` if that was sent early.
@@ -108,6 +109,47 @@ where
             ..WriteData::default()
         })
         .await
+}
+
+/// Runs a range deletion, in the steps of [`super::range_deletions`].
+pub(super) async fn execute_range_deletion<E, L>(
+    deletion: RangeDeletion,
+    latch_set: LatchSet,
+    mut running: Box<RunningCommand<E, L>>,
+) -> Result<()>
+where
+    E: Engine,
+    L: LockManager,
+{
+    running.latch(latch_set).await?;
+
+    let scheduler = running.scheduler.clone();
+    let _registration = scheduler
+        .shared
+        .range_deletions
+        .register_deletion(&deletion);
+
+    let data = match deletion.layout {
+        Layout::Separate => WriteData::new(deletion.tombstones()),
+        Layout::Mixed => {
+            // An empty write is applied after all that were submitted before the registration.
+            running.write_for_deletion(WriteData::default()).await?;
+            running.place.enter_pool().await;
+
+            let view = SnapshotContext::new(running.ctx.clone());
+            let snapshot = scheduler.snapshot(view, &running.deadline).await?;
+
+            WriteData {
+                modifies: deletion.sparing_other_kind(&snapshot).await?,
+                term: snapshot.term(),
+                ..WriteData::default()
+            }
+        }
+    };
+    running.write_for_deletion(data).await?;
+
+    running.finish();
+    Ok(())
 }
 
 /// A command from its admission to its end. It is boxed, because its task is moved as a whole.
@@ -480,27 +522,45 @@ impl<E: Engine, L: LockManager> RunningCommand<E, L> {
 
     /// Steps 4 and 5 of a blind write.
     async fn write_blind(&mut self, data: WriteData) -> Result<()> {
-        let deleted_range = match self.kind {
-            DELETE_RANGE => range_of_deleted_locks(&data.modifies),
-            _ => None,
-        };
-        let submission = self.submission(data);
+        let write = {
+            let submission = self.submission(data);
+            let deletions = &self.scheduler.shared.range_deletions;
 
-        // A `KvDeleteRange` has no latches. While it is registered, it fails the commands that have
-        // read its range instead: see `range_deletions`.
-        let scheduler = &self.scheduler;
-        let deletions = &scheduler.shared.range_deletions;
-        let _registration = deleted_range.map(|range| deletions.register(range));
+            // The write rests on no snapshot, so only the deletions in flight matter.
+            let since = deletions.generation();
+            let _admission = deletions.admit(since, &submission.data.modifies)?;
+
+            self.place.begin_to_write();
+            let latches = held(&mut self.latches);
+            self.scheduler
+                .submit(submission, latches, &self.tracker, None::<fn()>)
+        };
+        write.await?;
+
+        self.finish();
+        Ok(())
+    }
+
+    /// Step 4 of a range deletion, which may write twice and so keeps the request context.
+    async fn write_for_deletion(&mut self, data: WriteData) -> Result<()> {
+        let submission = Submission {
+            kind: self.kind,
+            ctx: self.ctx.clone(),
+            data,
+            deadline: self.deadline,
+        };
 
         self.place.begin_to_write();
         let latches = held(&mut self.latches);
-        scheduler
+        self.scheduler
             .submit(submission, latches, &self.tracker, None::<fn()>)
-            .await?;
+            .await
+    }
 
+    /// Step 5 of a write that wakes no lock waiter.
+    fn finish(&mut self) {
         self.latches = None;
-        scheduler.record_duration(self.kind, self.admitted_at);
-        Ok(())
+        self.scheduler.record_duration(self.kind, self.admitted_at);
     }
 }
 
@@ -515,15 +575,4 @@ fn changed_locks(modifies: &[Modify]) -> impl Iterator<Item = &Key> {
         Modify::Put(Cf::Lock, key, _) | Modify::Delete(Cf::Lock, key) => Some(key),
         _ => None,
     })
-}
-
-/// Returns the smallest range that covers all range deletions in the lock column family.
-fn range_of_deleted_locks(modifies: &[Modify]) -> Option<KeyRange> {
-    let ranges = modifies.iter().filter_map(|modify| match modify {
-        Modify::DeleteRange(Cf::Lock, start, end) => {
-            Some(KeyRange::new(start.as_encoded(), end.as_encoded()))
-        }
-        _ => None,
-    });
-    ranges.reduce(hull)
 }

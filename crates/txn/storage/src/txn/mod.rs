@@ -17,7 +17,7 @@ mod latch_guard;
 pub(crate) mod leader_view;
 mod lock_waits;
 mod max_ts_sync;
-pub(crate) mod range_deletions;
+mod range_deletions;
 pub(crate) mod scheduler;
 mod stages;
 pub(crate) mod status_cache;

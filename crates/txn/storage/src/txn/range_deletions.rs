@@ -1,4 +1,4 @@
-//! Orders `KvDeleteRange` with the commands that read a key and then write it.
+//! Orders range deletions with the writes of their keys.
 //!
 //! A range deletion cannot take latches, because it does not know its keys. Without this module, a
 //! commit could read a lock, the deletion could remove the lock and its long value, and the commit
@@ -13,20 +13,27 @@
 //! Step 3 excludes the registration of step 2. So a write that passes the check reaches the engine
 //! before the write of any deletion that it has not seen.
 //!
+//! Under API V1 a deletion also reads its range, to spare the keys of the other kind. None of those
+//! may appear between its snapshot and its write:
+//!
+//! 4. Step 3 rejects raw writes too while a `KvDeleteRange` is in flight. A raw deletion registers
+//!    its range against the puts of transactions.
+//! 5. After it has registered, the deletion waits for an empty write, and then takes its snapshot.
+//!    So the snapshot has every write that passed the check earlier.
+//!
 //! A flashback does not latch the keys that it finds unchanged, so its end counts as a deletion of
 //! its range. A command that has waited through all of it would otherwise commit below it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use engine_traits::Cf;
 use kv::{Modify, region_error};
 use parking_lot::RwLock;
-use txn_types::KeyRange;
+use txn_types::{KeyRange, hull};
 
 use crate::Result;
-
-/// The command kind of `KvDeleteRange`. A raw range deletion takes the latch of its region instead.
-pub(crate) const DELETE_RANGE: &str = "delete_range";
+use crate::range_deletion::{KeyKind, Layout, RangeDeletion};
 
 /// The number of finished deletions that are remembered. An older command is rejected.
 const FINISHED_MAX: usize = 64;
@@ -35,11 +42,37 @@ const FINISHED_MAX: usize = 64;
 #[derive(Clone, Copy)]
 pub(super) struct Generation(u64);
 
+/// The writes that a deletion in flight rejects.
+#[derive(Clone, PartialEq)]
+enum Exclusion {
+    /// Every write in a range of encoded keys.
+    AllWrites(KeyRange),
+    /// The puts that may be a transaction's. A raw deletion removes nothing that a transaction has
+    /// read, so it rejects no write after it has finished.
+    TransactionalPuts(Cf, KeyRange),
+}
+
+impl Exclusion {
+    fn rejects(&self, modify: &Modify) -> bool {
+        let key = modify.key().as_encoded();
+
+        match self {
+            Exclusion::AllWrites(range) => range.contains(key),
+            Exclusion::TransactionalPuts(cf, range) => {
+                matches!(modify, Modify::Put(..))
+                    && modify.cf() == *cf
+                    && range.contains(key)
+                    && mvcc::user_key_in(*cf, key).is_some()
+            }
+        }
+    }
+}
+
 #[derive(Default)]
 struct Ranges {
-    in_flight: Vec<KeyRange>,
+    in_flight: Vec<Exclusion>,
     /// From the newest to the oldest.
-    finished: VecDeque<KeyRange>,
+    finished: VecDeque<Exclusion>,
 }
 
 /// The recent range deletions of a store.
@@ -53,7 +86,7 @@ pub(super) struct RangeDeletions {
 /// A registered deletion. It counts as finished when this is dropped.
 pub(super) struct Registration<'a> {
     deletions: &'a RangeDeletions,
-    range: KeyRange,
+    exclusion: Exclusion,
 }
 
 impl RangeDeletions {
@@ -61,12 +94,35 @@ impl RangeDeletions {
         Generation(self.generation.load(Ordering::Acquire))
     }
 
-    /// Registers a range of encoded keys.
+    /// Registers a range of encoded keys against all writes.
     pub(super) fn register(&self, range: KeyRange) -> Registration<'_> {
-        self.ranges.write().in_flight.push(range.clone());
+        self.exclude(Exclusion::AllWrites(range))
+    }
+
+    /// Registers a deletion, unless no write conflicts with it.
+    pub(super) fn register_deletion(&self, deletion: &RangeDeletion) -> Option<Registration<'_>> {
+        let mut ranges = deletion.ranges.iter().cloned();
+
+        let exclusion = match (deletion.kind, deletion.layout) {
+            (KeyKind::Transactional, _) => {
+                Exclusion::AllWrites(ranges.map(|(_, range)| range).reduce(hull)?)
+            }
+            (KeyKind::Raw, Layout::Mixed) => {
+                // A raw deletion has at most one range.
+                let (cf, range) = ranges.next()?;
+                Exclusion::TransactionalPuts(cf, range)
+            }
+            (KeyKind::Raw, Layout::Separate) => return None,
+        };
+        Some(self.exclude(exclusion))
+    }
+
+    fn exclude(&self, exclusion: Exclusion) -> Registration<'_> {
+        self.ranges.write().in_flight.push(exclusion.clone());
+
         Registration {
             deletions: self,
-            range,
+            exclusion,
         }
     }
 
@@ -82,13 +138,10 @@ impl RangeDeletions {
 
         let unseen = ranges.finished.iter().take(unseen_count);
         let mut candidates = ranges.in_flight.iter().chain(unseen);
-        let has_a_key = |range: &KeyRange| {
-            modifies
-                .iter()
-                .any(|modify| range.contains(modify.key().as_encoded()))
-        };
+        let rejects_write =
+            |exclusion: &Exclusion| modifies.iter().any(|modify| exclusion.rejects(modify));
 
-        if unseen_count > ranges.finished.len() || candidates.any(has_a_key) {
+        if unseen_count > ranges.finished.len() || candidates.any(rejects_write) {
             return Err(kv::Error::from(region_error::stale_command()).into());
         }
         Ok(ranges)
@@ -98,21 +151,22 @@ impl RangeDeletions {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut ranges = self.deletions.ranges.write();
-        let is_own = |range: &KeyRange| *range == self.range;
+        let is_own = |exclusion: &Exclusion| *exclusion == self.exclusion;
         let position = ranges.in_flight.iter().position(is_own);
-        let range = ranges
+        let exclusion = ranges
             .in_flight
             .swap_remove(position.expect("the range is registered"));
 
-        ranges.finished.push_front(range);
-        ranges.finished.truncate(FINISHED_MAX);
-        self.deletions.generation.fetch_add(1, Ordering::Release);
+        if matches!(exclusion, Exclusion::AllWrites(_)) {
+            ranges.finished.push_front(exclusion);
+            ranges.finished.truncate(FINISHED_MAX);
+            self.deletions.generation.fetch_add(1, Ordering::Release);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use engine_traits::Cf;
     use txn_types::Key;
 
     use super::*;

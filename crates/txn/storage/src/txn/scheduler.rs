@@ -40,7 +40,7 @@ use yatp::{MeanTime, Pool, Priority, TaskOptions};
 use super::admission::{Admission, PendingBytes, Weight, gauge};
 use super::command::{Stamp, WriteCommand};
 use super::early_response::Early;
-use super::execute::{RunningCommand, execute, execute_blind};
+use super::execute::{RunningCommand, execute, execute_blind, execute_range_deletion};
 use super::inline_task::{InlineTask, Place, Pooled, in_pool};
 use super::large_txns::LargeTxns;
 use super::latch::Latches;
@@ -52,6 +52,7 @@ use crate::deadline::Deadline;
 use crate::flow_control::{self, FlowControl, Hold};
 use crate::limits::Limits;
 use crate::memory::MemoryQuota;
+use crate::range_deletion::RangeDeletion;
 use crate::raw::CausalTs;
 use crate::{Config, Error, Result, metrics};
 
@@ -323,12 +324,46 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         keys: &[&[u8]],
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L> {
+        let weight = Weight::of(&modifies);
+        let latch_set = self.shared.latches.set_for(keys.iter().copied());
+
+        // A blind write reads no file, so it runs inline whatever its size.
+        self.start_inline(kind, ctx, weight, tracker, move |running| {
+            execute_blind(modifies, stamp, latch_set, running)
+        })
+    }
+
+    /// Runs a range deletion under the latches of `keys`. It starts like a blind write.
+    pub(crate) fn run_range_deletion(
+        &self,
+        ctx: Context,
+        deletion: RangeDeletion,
+        keys: &[&[u8]],
+        tracker: TrackerHandle,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L> {
+        let weight = Weight::of(&deletion.tombstones());
+        let latch_set = self.shared.latches.set_for(keys.iter().copied());
+
+        self.start_inline(deletion.label(), ctx, weight, tracker, move |running| {
+            execute_range_deletion(deletion, latch_set, running)
+        })
+    }
+
+    /// Admits a write that is no [`WriteCommand`], and starts its task where the caller polls it.
+    fn start_inline<Execute, Fut>(
+        &self,
+        kind: &'static str,
+        ctx: Context,
+        weight: Weight,
+        tracker: TrackerHandle,
+        execute: Execute,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, Execute, Fut>
+    where
+        Execute: FnOnce(Box<RunningCommand<E, L>>) -> Fut + Send + 'static,
+        Fut: Future<Output = Result<()>> + Send + 'static,
+    {
         let options = task_options(&ctx, 0);
         let deadline = Deadline::of(&ctx, &self.shared.clock);
-        let weight = Weight {
-            keys: modifies.len(),
-            bytes: modifies.iter().map(Modify::size).sum(),
-        };
 
         let is_leader = self.check_leader(&ctx);
         let admission = match is_leader.and_then(|()| self.admit_held(kind, weight, &deadline)) {
@@ -336,12 +371,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             Err(error) => return Either::Left(ready(Err(error))),
         };
 
-        // A blind write reads no file, so it runs inline whatever its size.
         let place = Place::inline();
-        let latch_set = self.shared.latches.set_for(keys.iter().copied());
         let running = RunningCommand::new(self, kind, ctx, deadline, tracker, place.clone());
 
-        let task = admission.cover(kind, execute_blind(modifies, stamp, latch_set, running));
+        let task = admission.cover(kind, execute(running));
         let pool = self.shared.pool.clone();
         Either::Right(InlineTask::new(task, pool, options, place))
     }

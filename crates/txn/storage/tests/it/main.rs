@@ -12,6 +12,7 @@ mod golden;
 mod harness;
 mod history;
 mod inline;
+mod key_kinds;
 mod limits;
 mod lock_wait;
 mod max_ts;

@@ -1,0 +1,220 @@
+//! Computes the modifications that delete the keys of one kind from a range.
+//!
+//! Under API V1, raw pairs and the entries of transactions share the column families
+//! ([`mvcc::TxnEntries`]). A deletion spares the other kind: it covers only the stretches between
+//! entries of that kind. So it reads its range first, and `txn::range_deletions` keeps new entries
+//! of the other kind out meanwhile.
+
+use engine_traits::{Cf, EngineIterator as _, IterOptions};
+use kv::{Modify, Snapshot};
+use mvcc::TxnEntries;
+use txn_types::{Key, KeyRange, successor};
+
+use crate::reads::{SCAN_YIELD_KEYS, yield_now};
+use crate::{Error, Result};
+
+/// A stretch with at most this many keys is deleted key by key, because every range tombstone slows
+/// down all reads of its memtable.
+const FEW_KEYS_MAX: usize = 4;
+
+/// With keys of usual sizes, this many modifications fit into one Raft entry.
+const MODIFIES_MAX: usize = 50_000;
+
+/// The two kinds of keys that a client can write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyKind {
+    Transactional,
+    Raw,
+}
+
+/// Whether keys of both kinds can lie in one range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// API V1.
+    Mixed,
+    /// The other formats have only raw keys, or a prefix for each kind.
+    Separate,
+}
+
+impl Layout {
+    pub(crate) fn of(api_version: api_version::ApiVersion) -> Layout {
+        match api_version {
+            api_version::ApiVersion::V1 => Layout::Mixed,
+            _ => Layout::Separate,
+        }
+    }
+}
+
+/// A `KvDeleteRange` or a `RawDeleteRange`.
+pub(crate) struct RangeDeletion {
+    pub(crate) kind: KeyKind,
+    pub(crate) layout: Layout,
+    /// Ranges of stored keys. An empty end is the end of the region.
+    pub(crate) ranges: Vec<(Cf, KeyRange)>,
+}
+
+impl RangeDeletion {
+    /// Returns the label in metrics and logs.
+    pub(crate) fn label(&self) -> &'static str {
+        match self.kind {
+            KeyKind::Transactional => "delete_range",
+            KeyKind::Raw => "raw_delete_range",
+        }
+    }
+
+    /// Returns the modifications that delete everything in the ranges.
+    pub(crate) fn tombstones(&self) -> Vec<Modify> {
+        self.ranges
+            .iter()
+            .map(|(cf, range)| tombstone(*cf, range.clone()))
+            .collect()
+    }
+
+    /// Returns the modifications that spare the keys of the other kind in `snapshot`.
+    pub(crate) async fn sparing_other_kind<S: Snapshot>(
+        &self,
+        snapshot: &S,
+    ) -> Result<Vec<Modify>> {
+        if self.kind == KeyKind::Raw && !may_have_transactions(snapshot)? {
+            return Ok(self.tombstones());
+        }
+
+        let mut modifies = Vec::new();
+        for (cf, range) in &self.ranges {
+            self.delete_stretches(snapshot, *cf, range, &mut modifies)
+                .await?;
+        }
+        Ok(modifies)
+    }
+
+    async fn delete_stretches<S: Snapshot>(
+        &self,
+        snapshot: &S,
+        cf: Cf,
+        range: &KeyRange,
+        modifies: &mut Vec<Modify>,
+    ) -> Result<()> {
+        let options = IterOptions {
+            lower: Some(range.start.clone()),
+            upper: Some(range.end.clone()).filter(|end| !end.is_empty()),
+            fill_cache: false,
+            key_only: cf == Cf::Default,
+            ..IterOptions::default()
+        };
+        let mut entries = snapshot.iter(cf, options)?;
+        entries.seek_to_first().map_err(kv::Error::from)?;
+
+        let mut txn_entries = TxnEntries::of(snapshot);
+        let mut stretch = Stretch::first_of(range);
+        let mut entry_count: usize = 0;
+
+        while entries.valid() {
+            let kind = if txn_entries.has_entry(cf, entries.key(), entries.value())? {
+                KeyKind::Transactional
+            } else {
+                KeyKind::Raw
+            };
+
+            if kind == self.kind {
+                stretch.add(entries.key());
+            } else {
+                let ended = std::mem::replace(&mut stretch, Stretch::after(entries.key()));
+
+                // An empty end would stand for the end of the region. Nothing precedes that key.
+                if !entries.key().is_empty() {
+                    self.delete(cf, ended, entries.key(), modifies);
+                }
+            }
+
+            if modifies.len() > MODIFIES_MAX {
+                return Err(Error::InvalidRequest(
+                    "raw and transactional keys alternate too often in this range, and nothing \
+                     was deleted from its region; delete it in smaller parts"
+                        .to_owned(),
+                ));
+            }
+
+            entry_count += 1;
+            if entry_count.is_multiple_of(SCAN_YIELD_KEYS) {
+                yield_now().await;
+            }
+            entries.next().map_err(kv::Error::from)?;
+        }
+
+        stretch.has_bound_of_request |= !range.end.is_empty();
+        self.delete(cf, stretch, &range.end, modifies);
+        Ok(())
+    }
+
+    /// Adds the deletion of a stretch that ends before `end`.
+    fn delete(&self, cf: Cf, stretch: Stretch, end: &[u8], modifies: &mut Vec<Modify>) {
+        // Watches and log backups learn of removed locks and write records only from a tombstone.
+        let needs_tombstone = self.kind == KeyKind::Transactional && cf != Cf::Default;
+        let few_keys_max = if needs_tombstone { 0 } else { FEW_KEYS_MAX };
+
+        let is_empty_range = !end.is_empty() && stretch.start == end;
+        if is_empty_range {
+            return;
+        }
+
+        if stretch.has_bound_of_request || stretch.first_keys.len() > few_keys_max {
+            modifies.push(tombstone(cf, KeyRange::new(&stretch.start, end)));
+        } else {
+            let deletion = |key| Modify::Delete(cf, key);
+            modifies.extend(stretch.first_keys.into_iter().map(deletion));
+        }
+    }
+}
+
+/// A part of the range without a key of the other kind.
+struct Stretch {
+    start: Vec<u8>,
+    /// Its keys, or the first of them if they are more than [`FEW_KEYS_MAX`].
+    first_keys: Vec<Key>,
+    /// Such a stretch gets a tombstone even without keys, so that the engine rejects a request
+    /// whose range exceeds the region.
+    has_bound_of_request: bool,
+}
+
+impl Stretch {
+    fn first_of(range: &KeyRange) -> Stretch {
+        Stretch {
+            start: range.start.clone(),
+            first_keys: Vec::new(),
+            has_bound_of_request: true,
+        }
+    }
+
+    fn after(spared_key: &[u8]) -> Stretch {
+        Stretch {
+            start: successor(spared_key),
+            first_keys: Vec::new(),
+            has_bound_of_request: false,
+        }
+    }
+
+    fn add(&mut self, stored_key: &[u8]) {
+        if self.first_keys.len() <= FEW_KEYS_MAX {
+            self.first_keys.push(Key::from_encoded_slice(stored_key));
+        }
+    }
+}
+
+fn tombstone(cf: Cf, range: KeyRange) -> Modify {
+    let start = Key::from_encoded(range.start);
+    let end = Key::from_encoded(range.end);
+
+    Modify::DeleteRange(cf, start, end)
+}
+
+/// Returns `false` for a region without locks and write records, which needs no scan.
+fn may_have_transactions(snapshot: &impl Snapshot) -> Result<bool> {
+    for cf in [Cf::Write, Cf::Lock] {
+        let mut entries = snapshot.iter(cf, IterOptions::default())?;
+
+        if entries.seek_to_first().map_err(kv::Error::from)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
