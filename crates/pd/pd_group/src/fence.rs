@@ -5,7 +5,8 @@
 //! 2. No instance starts on metadata with a fence, after a restart or an election. The members keep
 //!    their Raft group, so that the fence can be lifted.
 //! 3. A fence has a token, and is lifted only by a request with that token. So a delayed request
-//!    cannot lift a later fence.
+//!    cannot lift a later fence. A repeat of that request succeeds, because a leader that loses its
+//!    quorum reports a failure although the next one may commit its write.
 //! 4. No service can renew its GC barrier behind a fence, so lifting it gives each that time back.
 
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use runtime::Clock;
 const KEY: &[u8] = b"fence";
 /// When PD was fenced, in milliseconds since the Unix epoch. A new token does not change it.
 const SINCE_KEY: &[u8] = b"fence_since";
+/// The token of the fence that was lifted last.
+const LIFTED_KEY: &[u8] = b"fence_lifted";
 /// The common prefix of the keys of GC barriers.
 const BARRIERS: &[u8] = b"barrier";
 
@@ -85,8 +88,10 @@ async fn commit(change: FenceChange, store: &dyn MetaStore, unix_ms: u64) -> Res
 
     match change {
         FenceChange::Set(new_token) => put(&mut batch, new_token, since_ms),
+        FenceChange::Lift(expected) if is_lifted(store, expected)? => return Ok(()),
         FenceChange::Lift(expected) => {
             check_token(store, expected)?;
+            batch.put(LIFTED_KEY.to_vec(), expected.to_be_bytes().to_vec());
             batch.delete(KEY.to_vec());
             batch.delete(SINCE_KEY.to_vec());
 
@@ -106,6 +111,11 @@ fn extend_barriers(store: &dyn MetaStore, seconds: u64, batch: &mut MetaBatch) -
         }
     }
     Ok(())
+}
+
+/// Returns whether the last fence had this token, and has been lifted.
+pub(crate) fn is_lifted(store: &dyn MetaStore, expected: u64) -> Result<bool> {
+    Ok(token(store)?.is_none() && read_number(store, LIFTED_KEY)? == Some(expected))
 }
 
 /// Fails unless there is a fence with this token.

@@ -152,11 +152,17 @@ async fn import<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Result<Value> {
 }
 
 async fn change_fence<E: KvEngine>(roster: &Roster<E>, change: FenceChange) -> Result<Value> {
-    // The writer stops PD before it looks at a request, which a wrong token must not cause.
+    // The writer stops PD before it looks at a request. Neither a repeat nor a wrong token may
+    // cause that.
     if let FenceChange::Lift(token) = change
         && roster.is_serving()
     {
-        fence::check_token(&metadata(roster.engine())?, token)?;
+        let metadata = metadata(roster.engine())?;
+        if fence::is_lifted(&metadata, token)? {
+            return Ok(json!("The fence is already lifted."));
+        }
+
+        fence::check_token(&metadata, token)?;
     }
 
     roster.local.fence_requests.submit(change).await?;

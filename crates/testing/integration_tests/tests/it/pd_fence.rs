@@ -76,6 +76,10 @@ async fn fence_outlasts_restarts_and_only_its_token_lifts_it(names: &[&str]) {
     assert_eq!(change_fence(&pds, "DELETE", 2).await, 200);
     let (ts_after, id_after) = client.until_served().await;
     assert!(ts_after > ts_before && id_after > id_before);
+
+    // The caller may not have learned that its first request took effect.
+    assert_eq!(change_fence(&pds, "DELETE", 2).await, 200);
+    assert_eq!(change_fence(&pds, "DELETE", 1).await, 400);
 }
 
 #[tokio::test]
