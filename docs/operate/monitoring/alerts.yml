@@ -39,6 +39,15 @@ groups:
           summary: 'A merge stays prepared, and its source serves nothing. Count: {{ $value }}.'
           description: 'Check that the target region that `tikv-ctl status` names has a leader.'
           runbook: docs/operate/failures.md#a-replica-or-a-merge-is-stuck
+      - alert: TikvDataCorrupt
+        expr: 'max by (cluster) (pd_cluster_problems{type="data_corrupt"}) > 0'
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Regions have a corrupt SST and no intact replica. Count: {{ $value }}.'
+          description: 'Check the disks of the servers that `tikv-ctl status` names, and restore a backup into a new cluster.'
+          runbook: docs/operate/failures.md#an-sst-is-corrupt
       - alert: TikvRegionAtRisk
         expr: 'max by (cluster) (pd_cluster_problems{type="region_at_risk"}) > 0'
         for: 2m
