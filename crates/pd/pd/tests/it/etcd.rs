@@ -255,6 +255,11 @@ fn watchers_share_a_stream_and_the_past_ends_at_the_compaction() {
     let compacted = watching.next();
     assert!(compacted.get_canceled());
     assert_eq!(compacted.get_compact_revision(), first + 2);
+
+    // A closed stream ends only once it has no watcher.
+    watching.send(|request| request.mut_cancel_request().set_watch_id(second));
+    assert!(watching.next().get_canceled());
+
     block_on(test_support::streams::close(&mut watching.sink)).unwrap();
     assert!(block_on(watching.stream.next()).is_none());
 }
