@@ -47,7 +47,10 @@ fn files_in_the_encodings_of_windows_are_read_or_explained() {
     for (bytes, reason) in [
         (utf16(&format!("\u{feff}{text}")), "save the file as UTF-8"),
         (utf16(text), "save the file as UTF-8"),
-        (b"[log]\n# gr\xf6\xdfer\n".to_vec(), "save the file as UTF-8"),
+        (
+            b"[log]\n# gr\xf6\xdfer\n".to_vec(),
+            "save the file as UTF-8",
+        ),
         ("[log]\nlevel\u{a0}= 'warn'\n".into(), "line 2, column"),
     ] {
         let (status, stderr) = check(&bytes);
