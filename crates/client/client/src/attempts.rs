@@ -35,7 +35,7 @@ impl InDoubt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resend {
     Always,
-    /// A second execution would have another result, as that of a compare-and-swap.
+    /// A store cannot recognise the repeat of a raw write, and would apply it over later writes.
     UnlessInDoubt,
 }
 

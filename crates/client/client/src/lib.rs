@@ -47,7 +47,7 @@ pub use snapshot::{ReadFrom, Snapshot, Versioned};
 pub use time_spec::{InvalidTime, TimeSpec};
 pub use tool::{KeyForm, Located, Resolution, ToolClient};
 pub use transaction::{ReadSet, Transaction, TransactionOptions};
-pub use transport::{CallError, GcBarrier, PlacementDriver, Transport};
+pub use transport::{CallError, GcBarrier, PlacementDriver, StoreKind, Transport};
 pub use txn_types::{KeySpan, Scan, TimeStamp};
 pub use watch::wire::{
     FEATURES_HEADER, FeedFailure, MULTIPLEXING_FEATURE, WatchHeaders, set_old_value,

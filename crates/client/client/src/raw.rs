@@ -70,9 +70,8 @@ pub struct Checksum {
 /// A write of one key is atomic. A call with several keys or a range is not, and may have been
 /// applied in part when it fails.
 ///
-/// A put or delete whose response is lost is sent again. So it may be applied twice, the second
-/// time over another client's write. Use [`compare_and_swap`](Self::compare_and_swap) or a
-/// transaction where that matters.
+/// A write is applied at most once. If its response is lost, it fails with [`Error::Undetermined`],
+/// unless the client comes from [`with_repeated_writes`](Self::with_repeated_writes).
 ///
 /// ```no_run
 /// # async fn example(client: client::Client) -> client::Result<()> {
@@ -90,6 +89,8 @@ pub struct RawClient {
     /// 0 if written keys do not expire.
     ttl_secs: u64,
     for_cas: bool,
+    /// Applies to puts and deletes.
+    resend: Resend,
 }
 
 impl RawClient {
@@ -99,6 +100,7 @@ impl RawClient {
             cf: ColumnFamily::Default,
             ttl_secs: 0,
             for_cas: false,
+            resend: Resend::UnlessInDoubt,
         }
     }
 
@@ -123,6 +125,17 @@ impl RawClient {
     #[must_use]
     pub fn with_atomic_writes(mut self) -> RawClient {
         self.for_cas = true;
+        self
+    }
+
+    /// Returns a client that sends a put or delete again if its response is lost, so that a failover
+    /// fails no call.
+    ///
+    /// The stores may then apply the write twice, the second time over a later write. That suits
+    /// keys that never get two different values, and caches.
+    #[must_use]
+    pub fn with_repeated_writes(mut self) -> RawClient {
+        self.resend = Resend::Always;
         self
     }
 
@@ -341,8 +354,8 @@ impl RawClient {
 
     /// Writes `value` if the key has the value `expected`, or has none if that is `None`.
     ///
-    /// It is applied at most once: if its response is lost, it fails with [`Error::Undetermined`].
-    /// Only TiKV may apply it twice, if the region's leader is removed while it replicates it.
+    /// If its response is lost, it fails with [`Error::Undetermined`], even in a client from
+    /// [`with_repeated_writes`](Self::with_repeated_writes).
     pub async fn compare_and_swap(
         &self,
         key: impl AsRef<[u8]>,
@@ -453,7 +466,9 @@ impl RawClient {
     }
 
     fn write_attempts<'a>(&'a self, in_doubt: &'a InDoubt) -> Attempts<'a> {
-        self.router().attempts().counted_in(in_doubt)
+        let mut attempts = self.router().attempts().counted_in(in_doubt);
+        attempts.resend = self.resend;
+        attempts
     }
 }
 

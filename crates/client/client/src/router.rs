@@ -20,7 +20,7 @@ use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};
 use crate::region_lookups::RegionLookups;
-use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
+use crate::transport::{CallError, GcBarrier, PlacementDriver, StoreKind, Transport};
 use crate::{Error, ReadFrom, Result};
 
 /// A store that hangs ends no call. Once a response is overdue by this time, the router asks PD
@@ -301,7 +301,8 @@ impl Router {
             }
         };
 
-        let is_in_doubt = leaves_doubt(&result, attempts.resend);
+        let store_kind = self.cluster.stores.store_kind(store_id);
+        let is_in_doubt = leaves_doubt(&result, attempts.resend, store_kind);
         if !is_in_doubt {
             attempts.on_known_result();
         }
@@ -466,7 +467,11 @@ fn proves_not_executed(error: &errorpb::Error) -> bool {
 }
 
 /// Returns whether a store may have executed a request, or may yet, without saying so.
-fn leaves_doubt(result: &Result<Response, CallError>, resend: Resend) -> bool {
+fn leaves_doubt(
+    result: &Result<Response, CallError>,
+    resend: Resend,
+    store_kind: StoreKind,
+) -> bool {
     let region_error = match result {
         Ok(response) => response.region_error(),
         Err(CallError::NotSent(_) | CallError::Rejected(_)) => None,
@@ -476,9 +481,10 @@ fn leaves_doubt(result: &Result<Response, CallError>, resend: Resend) -> bool {
     match region_error {
         None => false,
         // This project's server sends it only for a stale route. TiKV also does for the proposals
-        // of a leader that is removed at that moment. That is too rare to let a compare-and-swap
-        // fail whenever its region has moved.
-        Some(error) if error.has_region_not_found() => resend == Resend::Always,
+        // of a leader that is removed at that moment. Doubt costs a repeatable request nothing.
+        Some(error) if error.has_region_not_found() => {
+            store_kind == StoreKind::Tikv || resend == Resend::Always
+        }
         Some(error) => !proves_not_executed(error),
     }
 }

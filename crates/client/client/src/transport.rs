@@ -69,6 +69,16 @@ pub trait PlacementDriver: Send + Sync + 'static {
     }
 }
 
+/// The program that a store runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreKind {
+    /// This project's server.
+    Native,
+    /// TiKV, or a store that is not known to be native. It serves reads below the GC safe point,
+    /// and may respond with `region_not_found` to a write that commits later.
+    Tikv,
+}
+
 /// Carries requests to stores.
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request once. The caller bounds the wait by dropping the future.
@@ -76,6 +86,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Drops the connection to a store, because another store has responded on it.
     fn disconnect(&self, store_id: u64);
+
+    /// Returns the kind of a store that has responded to a request.
+    fn store_kind(&self, _store_id: u64) -> StoreKind {
+        StoreKind::Native
+    }
 
     /// Opens a `ChangeData` stream that sends `requests`, with the id of the cluster filled in.
     /// Dropping the result ends it. Only a watch needs this.

@@ -13,19 +13,21 @@ use futures::future::{BoxFuture, Shared};
 use futures::stream::BoxStream;
 use grpcio::{Channel, Environment, RpcStatusCode};
 use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
+use kvproto::metapb::Store;
 use kvproto::tikvpb::{
     BatchCommandsRequest_Request_oneof_cmd as BatchedRequest,
     BatchCommandsResponse_Response_oneof_cmd as BatchedResponse, TikvClient,
 };
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
+use protobuf::Message as _;
 use runtime::Runtime;
 use security::{Dial, Recipient, Security, becomes_ready};
 
 use super::batch_stream::BatchStream;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use crate::message::{Request, Response, rpcs};
-use crate::transport::{CallError, Transport};
+use crate::transport::{CallError, StoreKind, Transport};
 use crate::watch::wire::WatchHeaders;
 
 /// A larger request is a unary call. It would delay the others on the stream, and end the stream if
@@ -36,6 +38,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a dial waits for PD if it knows the store's previous address.
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The field of `metapb.Store` in which only this project's server registers its profile.
+const STORE_PROFILE_FIELD: u32 = 20_160;
 
 /// An attempt to connect, which all concurrent calls share, and later its result.
 type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Connection>, String>>>;
@@ -67,6 +72,7 @@ impl GrpcStores {
                 env,
                 runtime,
                 addresses: Mutex::default(),
+                kinds: Mutex::default(),
             }),
             dials: Mutex::default(),
         }
@@ -124,6 +130,11 @@ impl Transport for GrpcStores {
         self.dials.lock().remove(&store_id);
     }
 
+    fn store_kind(&self, store_id: u64) -> StoreKind {
+        let kinds = self.dialer.kinds.lock();
+        kinds.get(&store_id).copied().unwrap_or(StoreKind::Tikv)
+    }
+
     fn open_feed(
         &self,
         store_id: u64,
@@ -142,6 +153,8 @@ pub(super) struct Dialer {
     runtime: Runtime,
     /// The last address of each store.
     addresses: Mutex<BTreeMap<u64, String>>,
+    /// The kind of each store that has been dialled.
+    kinds: Mutex<BTreeMap<u64, StoreKind>>,
 }
 
 impl Dialer {
@@ -212,9 +225,18 @@ impl Dialer {
             },
         };
 
+        self.kinds.lock().insert(store_id, kind_of(&store));
+
         let address = store.take_address();
         self.addresses.lock().insert(store_id, address.clone());
         Ok(address)
+    }
+}
+
+fn kind_of(store: &Store) -> StoreKind {
+    match store.get_unknown_fields().get(STORE_PROFILE_FIELD) {
+        Some(_) => StoreKind::Native,
+        None => StoreKind::Tikv,
     }
 }
 

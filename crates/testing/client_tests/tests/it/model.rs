@@ -208,7 +208,7 @@ fn raw_keys_behave_like_a_map() {
 }
 
 async fn any_raw_operation(world: &World, client: &Client, rng: &Rng, model: &mut Model) {
-    let raw = client.raw();
+    let raw = client.raw().with_repeated_writes();
     let key = any_key(rng);
 
     match rng.below(11) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api_version::ApiV1Ttl;
-use client::{ColumnFamily, Error, Ttl};
+use client::{ColumnFamily, Error, RawClient, StoreKind, Ttl};
 use futures::TryStreamExt as _;
 use txn_types::Key;
 
@@ -80,6 +80,54 @@ fn compare_and_swap_is_resent_only_if_it_was_not_executed() {
     let result = world.run(raw.compare_and_swap("k", None, "1"));
     assert!(matches!(result, Err(Error::Undetermined(_))), "{result:?}");
     assert_eq!(world.run(raw.get("k")).unwrap().unwrap(), b"1");
+}
+
+/// Returns a client whose first request has this delivery. The store serves all later ones.
+fn client_whose_first_request(world: &World, delivery: Delivery) -> RawClient {
+    let mut first = Some(delivery);
+
+    let client = world.client_with(move |_| first.take().unwrap_or(Delivery::Served));
+    client.raw()
+}
+
+#[test]
+fn write_whose_response_is_lost_is_not_repeated() {
+    let world = World::new(1, &[]);
+    let losing = || client_whose_first_request(&world, Delivery::ResponseLost);
+
+    let results = [
+        world.run(losing().put("k", "1")),
+        world.run(losing().batch_put([("k", "1")])),
+        world.run(losing().delete("k")),
+        world.run(losing().delete_range("a".."z")),
+    ];
+
+    for result in results {
+        assert!(matches!(result, Err(Error::Undetermined(_))), "{result:?}");
+    }
+}
+
+#[test]
+fn lost_put_is_repeated_by_choice() {
+    let world = World::new(1, &[]);
+    let raw = client_whose_first_request(&world, Delivery::RequestLost).with_repeated_writes();
+
+    assert_eq!(world.run(raw.put("k", "1")), Ok(()));
+    assert_eq!(world.run(raw.get("k")), Ok(Some(b"1".to_vec())));
+}
+
+#[test]
+fn region_not_found_leaves_a_write_in_doubt_only_on_tikv() {
+    let mut world = World::new(1, &[]);
+
+    let on_native = client_whose_first_request(&world, Delivery::RegionNotFound);
+    assert_eq!(world.run(on_native.put("k", "1")), Ok(()));
+
+    world.store_kind = StoreKind::Tikv;
+    let on_tikv = client_whose_first_request(&world, Delivery::RegionNotFound);
+
+    let result = world.run(on_tikv.put("k", "2"));
+    assert!(matches!(result, Err(Error::Undetermined(_))), "{result:?}");
 }
 
 #[test]

@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV2, KvFormat};
-use client::{CallError, Client, Config, PlacementDriver, Request, Response, TimeStamp, Transport};
+use client::{
+    CallError, Client, Config, PlacementDriver, Request, Response, StoreKind, TimeStamp, Transport,
+};
 use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, pending, ready};
 use kv::LocalRegion;
+use kvproto::kvrpcpb::RawPutResponse;
 use kvproto::metapb::Region;
 use lock_manager::NoDetector;
 use parking_lot::Mutex;
@@ -40,6 +43,8 @@ pub(crate) enum Delivery {
     ArrivesLate(Duration),
     /// The request never arrives, and the call never ends.
     Hangs,
+    /// The request, a raw put, never arrives, and the response is `region_not_found`.
+    RegionNotFound,
 }
 
 type Script = Box<dyn FnMut(&Request) -> Delivery + Send>;
@@ -50,6 +55,8 @@ pub(crate) struct World {
     pub(crate) stepper: Stepper,
     pub(crate) engine: RegionEngine,
     pub(crate) pd: Arc<Pd>,
+    /// What the clients that connect from now on take the store for.
+    pub(crate) store_kind: StoreKind,
     serve: Serve,
     count_locks: Box<dyn Fn(&World) -> usize>,
     delete_range: DeleteRange,
@@ -117,6 +124,7 @@ impl World {
             stepper,
             engine,
             pd,
+            store_kind: StoreKind::Native,
             serve: Arc::new(move |request| client_tests::serve(&served, request)),
             count_locks: Box::new(count_locks),
             delete_range: Box::new(delete_range),
@@ -194,6 +202,7 @@ impl World {
             runtime: runtime.clone(),
             serve: self.serve.clone(),
             script: Mutex::new(script),
+            store_kind: self.store_kind,
         });
 
         let config = Config::new("").timeout(TIMEOUT).lock_ttl(LOCK_TTL);
@@ -267,6 +276,7 @@ struct Network {
     runtime: Runtime,
     serve: Serve,
     script: Mutex<Script>,
+    store_kind: StoreKind,
 }
 
 impl Network {
@@ -303,10 +313,19 @@ impl Transport for Network {
                 ready(lost).boxed()
             }
             Delivery::Hangs => pending().boxed(),
+            Delivery::RegionNotFound => {
+                let mut response = RawPutResponse::default();
+                response.mut_region_error().mut_region_not_found();
+                ready(Ok(Response::RawPut(response))).boxed()
+            }
         }
     }
 
     fn disconnect(&self, _: u64) {}
+
+    fn store_kind(&self, _: u64) -> StoreKind {
+        self.store_kind
+    }
 }
 
 /// Returns the variant of a request, such as `Prewrite`.

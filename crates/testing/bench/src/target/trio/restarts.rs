@@ -19,7 +19,10 @@ impl Trio {
         rest: Duration,
     ) -> anyhow::Result<(Vec<Duration>, usize)> {
         let config = Config::new(&self.pd.to_string()).timeout(REQUEST_MAX);
-        let client = lab.tokio.block_on(Client::connect_with(config))?.raw();
+        let client = lab.tokio.block_on(Client::connect_with(config))?;
+
+        // Each key only ever gets one value.
+        let client = client.raw().with_repeated_writes();
 
         let is_over = Cell::new(false);
         let writers = (0..self.regions.len()).map(|number| write(&client, number, &is_over));
