@@ -64,6 +64,7 @@ pub trait Encryptor: Send + Sync {
     /// Reads the header of `file`, which is open at `path`. A corrupt one is `InvalidData`.
     fn content_of(&self, file: &fs::File, path: &Path) -> io::Result<Content>;
 
-    /// Cuts a file after `size` bytes, and opens it for writing there. It may replace the file.
+    /// Replaces a file with a copy of its first `size` bytes under a new keystream, and opens that
+    /// for writing at its end. After an error the old file must not be written.
     fn continue_file(&self, path: &Path, size: u64) -> io::Result<File>;
 }

@@ -1,6 +1,6 @@
 //! `Encryption`: creates, opens and rewrites the files of a data directory with its keys.
 
-use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
+use std::io::{self, BufReader, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs};
@@ -218,30 +218,14 @@ impl Encryption {
     /// The caller ensures that the file is neither written nor deleted meanwhile. Its open readers
     /// and its other hard links keep the old copy.
     pub fn rewrite_file(&self, path: &Path) -> Result<()> {
-        self.replace_with_prefix(path, u64::MAX).map(drop)
+        self.continue_file(path, u64::MAX).map(drop)
     }
 
     /// Cuts a file after `size` bytes, and opens it for writing at its end.
     ///
     /// A crash may have torn a write at that offset. So the file is rewritten under a new IV, as by
-    /// [`Encryption::rewrite_file`]. On a full disk the file keeps its IV, or stays plain, because
-    /// only a server that has started can free space.
+    /// [`Encryption::rewrite_file`]. On a full disk it fails, and the file stays as it is.
     pub fn continue_file(&self, path: &Path, size: u64) -> Result<File> {
-        if self.keys.is_none() {
-            return self.continue_in_place(path, size);
-        }
-
-        match self.replace_with_prefix(path, size) {
-            Err(error) if error.is_disk_full() => {
-                tracing::warn!(%error, "file is continued with its old IV, or in plaintext");
-                self.continue_in_place(path, size)
-            }
-            copy => copy,
-        }
-    }
-
-    /// Replaces a file with a copy of its first `size` bytes, and returns that at its end.
-    fn replace_with_prefix(&self, path: &Path, size: u64) -> Result<File> {
         let prefix = self.open_file(path)?.take(size);
         let mut source = BufReader::with_capacity(COPY_BUFFER_BYTES, prefix);
         let permissions = fs::metadata(path).map_err(Error::at(path))?.permissions();
@@ -254,22 +238,6 @@ impl Encryption {
             copy.sync().map_err(Error::at(staged))?;
             Ok(copy)
         })
-    }
-
-    fn continue_in_place(&self, path: &Path, size: u64) -> Result<File> {
-        let opened = fs::File::options().read(true).write(true).open(path);
-        let on_disk = opened.map_err(Error::at(path))?;
-
-        let content = match self.read_header(&on_disk, path)? {
-            Content::Absent => return self.create_file(path),
-            content => content,
-        };
-        let mut file = File::new(on_disk, content);
-
-        let end = size.min(file.size().map_err(Error::at(path))?);
-        file.set_size(end).map_err(Error::at(path))?;
-        file.seek(SeekFrom::Start(end)).map_err(Error::at(path))?;
-        Ok(file)
     }
 
     /// Returns whether new files are encrypted.

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::{Content, DataFiles, Obsolete, create_dir_durably};
+use data_files::{DataFiles, Obsolete, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;
@@ -180,39 +180,6 @@ pub(super) fn check(directory: &Path, synced: &Synced, data_files: &DataFiles) -
         }
     }
     Ok(listing)
-}
-
-/// Returns the next file of each queue that ends with a plain file, if new files are encrypted.
-pub(super) fn successors_of_plain_files(
-    directory: &Path,
-    data_files: &DataFiles,
-) -> Result<Vec<PathBuf>> {
-    let Some(encryptor) = data_files.encryptor() else {
-        return Ok(Vec::new());
-    };
-
-    let mut successors = Vec::new();
-    for (queue, mut files) in Queue::ALL.into_iter().zip(list(directory)?) {
-        let Some((number, path)) = files.pop() else {
-            continue;
-        };
-        let failed = |error| io_error(&path, &error);
-
-        let file = data_files.open(&path).map_err(failed)?;
-        let is_plain = matches!(file.content(), Content::Plain);
-        if is_plain && encryptor.new_header().map_err(failed)?.is_some() {
-            successors.push(directory.join(queue.name(number + 1)));
-        }
-    }
-    Ok(successors)
-}
-
-/// Creates a log file without records.
-pub(super) fn create_file(path: &Path, data_files: &DataFiles) -> io::Result<()> {
-    let mut file = data_files.create(path)?;
-
-    file.write_all(&[MAGIC, &FILE_FORMAT_MAX.to_be_bytes(), &ALIGNMENT].concat())?;
-    file.sync()
 }
 
 /// Removes a closed log that its user has given up.

@@ -13,7 +13,9 @@
 //!    could leave a gap;
 //! 4. a panic that cannot be prevented (the directory sync on file rotation) unwinds through a file
 //!    writer, which records the failure before the group is released;
-//! 5. only data that was never synced is truncated: see [`synced`](super::synced).
+//! 5. only data that was never synced is truncated: see [`synced`](super::synced);
+//! 6. no offset of an encrypted file is written twice, which would reveal the XOR of both texts.
+//!    Space is allocated before a write, and a file that may have a torn write is sealed.
 
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -130,11 +132,49 @@ pub(super) struct File {
     end: AtomicU64,
 }
 
+/// raft-engine rotates to a new file after a write error that has this text.
+const ROTATION_REQUEST: &str = "nospace";
+
+/// Whether a file takes more batches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriterState {
+    Open,
+    /// The keystream beyond its end may have been used, or it is plain in an encrypted log. The
+    /// next batch goes to a new file.
+    Sealed,
+}
+
 /// The writer of a file.
 pub(super) struct FileWriter {
     cursor: Cursor,
     file: Arc<File>,
+    state: WriterState,
+    /// The space from the write offset up to this one is allocated.
+    allocated_end: u64,
     zeros: ZerosAhead,
+}
+
+impl FileWriter {
+    /// Writes to an encrypted file only where the disk has space, so that a full disk tears no
+    /// write.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.cursor.is_encrypted() {
+            return self.cursor.write(bytes);
+        }
+
+        // raft-engine ignores a failure of its own allocation.
+        let start = self.file.end.load(Ordering::Acquire);
+        if start + bytes.len() as u64 > self.allocated_end {
+            self.cursor.allocate(start as usize, bytes.len())?;
+        }
+
+        // A file system that copies on write, or lacks `fallocate`, can still run out of space.
+        let written = self.cursor.write(bytes);
+        if written.is_err() {
+            self.state = WriterState::Sealed;
+        }
+        written
+    }
 }
 
 impl FileSystem for Files {
@@ -188,7 +228,15 @@ impl FileSystem for Files {
 
     fn new_writer(&self, file: Arc<File>) -> io::Result<FileWriter> {
         let mut inner = file.inner.write();
-        inner.prepare_append(&self.data_files, &file.path)?;
+        let state = match inner.prepare_append(&self.data_files, &file.path) {
+            Ok(()) => WriterState::Open,
+            // Only a server that has started can free space.
+            Err(error) if is_full(&error) => {
+                tracing::warn!(%error, "no space to copy a log file, the log continues in a new one");
+                WriterState::Sealed
+            }
+            Err(error) => return Err(error),
+        };
         let cursor = inner.cursor()?;
         drop(inner);
 
@@ -199,6 +247,8 @@ impl FileSystem for Files {
         Ok(FileWriter {
             cursor,
             file,
+            state,
+            allocated_end: 0,
             zeros: ZerosAhead::default(),
         })
     }
@@ -259,7 +309,14 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 impl Write for FileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.disk.check()?;
-        match self.cursor.write(bytes) {
+
+        if self.state == WriterState::Sealed {
+            // A purge does not retry by itself, and must take this error for a temporary one.
+            self.file.disk.note_full();
+            return Err(io::Error::new(ErrorKind::StorageFull, ROTATION_REQUEST));
+        }
+
+        match self.append(bytes) {
             Ok(written) => {
                 let start = self.file.end.fetch_add(written as u64, Ordering::Release);
 
@@ -298,6 +355,7 @@ impl Seek for FileWriter {
 impl WriteExt for FileWriter {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
         self.zeros = ZerosAhead::default();
+        self.allocated_end = 0;
 
         self.cursor.truncate(offset)?;
         self.file.end.store(offset as u64, Ordering::Release);
@@ -313,6 +371,12 @@ impl WriteExt for FileWriter {
 
         self.cursor.allocate(offset, size)?;
         self.zeros.allocated((offset + size) as u64);
+
+        // After a failed allocation, raft-engine continues beyond the range that it did not get.
+        let write_offset = self.file.end.load(Ordering::Acquire);
+        if offset as u64 <= self.allocated_end.max(write_offset) {
+            self.allocated_end = (offset + size) as u64;
+        }
         Ok(())
     }
 }

@@ -121,6 +121,10 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
+    pub(super) fn is_encrypted(&self) -> bool {
+        matches!(self.content, Content::Encrypted(_))
+    }
+
     fn offset_on_disk(&self, offset: usize) -> usize {
         self.content.header_bytes() as usize + offset
     }

@@ -145,6 +145,8 @@ fn caught<T>(call: impl FnOnce() -> T) -> Result<T> {
 fn write_error(error: raft_engine::Error) -> Error {
     match error {
         raft_engine::Error::Io(error) if files::is_full(&error) => Error::Full(error.to_string()),
+        // raft-engine has left a file that a full disk made unwritable, and has written nothing.
+        raft_engine::Error::TryAgain(reason) => Error::Full(reason),
         error => Error::Io(error.to_string()),
     }
 }

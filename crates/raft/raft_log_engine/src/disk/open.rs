@@ -24,24 +24,6 @@ impl DiskLog {
     /// [`Error::Corruption`], which names the file or the region. Except for that truncation, these
     /// leave the directory unchanged.
     pub fn open(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
-        let log = DiskLog::open_files(config, data_files)?;
-
-        // On a full disk, the open has had no room for an encrypted copy of the last files.
-        let successors = directory::successors_of_plain_files(&config.dir, data_files)?;
-        if successors.is_empty() {
-            return Ok(log);
-        }
-
-        // Only the last file may have a torn tail or preallocated space. Both are gone after this.
-        drop(log);
-        for path in successors {
-            directory::create_file(&path, data_files)
-                .map_err(|error| directory::io_error(&path, &error))?;
-        }
-        DiskLog::open_files(config, data_files)
-    }
-
-    fn open_files(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let mut problems = config.validate();
         let text = config.dir.to_str().unwrap_or_default();

@@ -38,8 +38,8 @@ impl Encryptor for OnFullDisk {
         self.0.content_of(file, path)
     }
 
-    fn continue_file(&self, path: &Path, _size: u64) -> io::Result<File> {
-        Ok(self.0.open_file(path)?)
+    fn continue_file(&self, _path: &Path, _size: u64) -> io::Result<File> {
+        Err(io::ErrorKind::StorageFull.into())
     }
 }
 
@@ -111,6 +111,23 @@ fn plain_file_that_cannot_be_copied_gets_no_more_entries() {
 
     assert!(is_visible(&config, 1));
     assert!(!is_visible(&config, 2));
+    assert_has_entries(&config, &on_full_disk, 2);
+}
+
+#[test]
+fn encrypted_file_that_cannot_be_copied_gets_no_more_entries() {
+    let homes = Homes::new();
+    let config = small(homes.next());
+    let keys = encryption(homes.root());
+    append_up_to(&config, &keys.data_files(), 1);
+
+    let reopened = last_file(&config);
+    let before = fs::read(&reopened).unwrap();
+
+    let on_full_disk = DataFiles::encrypted(Arc::new(OnFullDisk(keys)));
+    append_up_to(&config, &on_full_disk, 2);
+
+    assert!(fs::read(&reopened).unwrap() == before);
     assert_has_entries(&config, &on_full_disk, 2);
 }
 

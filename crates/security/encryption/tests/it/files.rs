@@ -134,7 +134,7 @@ fn equal_contents_never_share_a_keystream() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn full_disk_fails_a_rewrite_but_lets_a_file_continue() {
+fn full_disk_fails_a_copy_and_leaves_the_file_unchanged() {
     let home = Home::new();
     let encryption = home.open(&home.config("a"));
     let path = home.path("file");
@@ -149,9 +149,9 @@ fn full_disk_fails_a_rewrite_but_lets_a_file_continue() {
     assert_eq!(home.image(), before);
 
     fail_next_copy();
-    let mut file = encryption.continue_file(&path, 2).unwrap();
-    file.write_all(b"tail").unwrap();
-    assert_eq!(home.read(&encryption, "file"), b"a tail");
+    let error = io::Error::from(encryption.continue_file(&path, 2).unwrap_err());
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    assert_eq!(home.image(), before);
 }
 
 #[test]
