@@ -21,6 +21,7 @@ mod region_cache;
 mod region_lookups;
 mod rejection;
 mod router;
+mod safe_point;
 mod scan;
 mod snapshot;
 mod time_spec;

@@ -4,6 +4,7 @@
 
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{self, Context};
+use txn_types::TimeStamp;
 
 /// A request to the store of a region.
 #[derive(Clone, Debug)]
@@ -31,6 +32,20 @@ pub enum Request {
     RawGetKeyTtl(kvrpcpb::RawGetKeyTTLRequest),
     RawCompareAndSwap(kvrpcpb::RawCASRequest),
     RawChecksum(kvrpcpb::RawChecksumRequest),
+}
+
+impl Request {
+    /// Returns the timestamp of a transactional read, unless it reads the latest versions.
+    pub(crate) fn snapshot_ts(&self) -> Option<TimeStamp> {
+        let version = match self {
+            Request::Get(request) => request.get_version(),
+            Request::BatchGet(request) => request.get_version(),
+            Request::Scan(request) => request.get_version(),
+            _ => return None,
+        };
+
+        Some(TimeStamp::new(version)).filter(|ts| !ts.is_max())
+    }
 }
 
 /// The response to the [`Request`] of the same name.

@@ -20,6 +20,7 @@ use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};
 use crate::region_lookups::RegionLookups;
+use crate::safe_point::SafePointLookups;
 use crate::transport::{CallError, GcBarrier, PlacementDriver, StoreKind, Transport};
 use crate::{Error, ReadFrom, Result};
 
@@ -89,11 +90,16 @@ impl<T> Sent<T> {
 pub(crate) struct Router {
     cluster: Arc<Cluster>,
     keyspace: Keyspace,
+    safe_points: SafePointLookups,
 }
 
 impl Router {
     pub(crate) fn new(cluster: Arc<Cluster>, keyspace: Keyspace) -> Router {
-        Router { cluster, keyspace }
+        Router {
+            safe_points: SafePointLookups::new(cluster.clone(), keyspace.id()),
+            cluster,
+            keyspace,
+        }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -122,6 +128,20 @@ impl Router {
     pub(crate) async fn gc_safe_point(&self) -> Result<TimeStamp> {
         let request = || self.cluster.pd.gc_safe_point(self.keyspace.id());
         self.ask_pd(&mut self.attempts(), request).await
+    }
+
+    /// Fails if GC may have removed versions that a read at `ts` needed. The read has finished.
+    async fn check_safe_point(&self, ts: TimeStamp, attempts: &mut Attempts<'_>) -> Result<()> {
+        let request = || self.safe_points.fresh().boxed();
+        let safe_point = self.ask_pd(attempts, request).await?;
+
+        if ts < safe_point {
+            return Err(Error::rejected(format!(
+                "timestamp {ts} is below the safe point {safe_point} of garbage collection: \
+                 versions that it needs may be gone"
+            )));
+        }
+        Ok(())
     }
 
     /// See [`PlacementDriver::set_gc_barrier`].
@@ -291,6 +311,8 @@ impl Router {
         context.set_stale_read(read_from == ReadFrom::AnyReplicaIfCurrent);
         self.keyspace.mark(context);
 
+        let snapshot_ts = request.snapshot_ts();
+
         attempts.on_doubt();
         let result = {
             let call = self.cluster.stores.call(store_id, request);
@@ -309,7 +331,15 @@ impl Router {
 
         let failure = match result {
             Ok(mut response) => match response.take_region_error() {
-                None => return Ok(Sent::Served(response)),
+                None => {
+                    if let Some(ts) = snapshot_ts
+                        && store_kind == StoreKind::Tikv
+                    {
+                        // The box keeps the future of every other request small.
+                        Box::pin(self.check_safe_point(ts, attempts)).await?;
+                    }
+                    return Ok(Sent::Served(response));
+                }
                 Some(error) if error.has_raft_entry_too_large() => {
                     return Ok(Sent::TooLarge(error.message));
                 }

@@ -10,4 +10,5 @@ mod model;
 mod raw;
 mod read_set;
 mod region_lookups;
+mod safe_point;
 mod world;
