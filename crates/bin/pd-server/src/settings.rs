@@ -306,7 +306,7 @@ impl Settings {
     }
 
     /// Returns whether the server founds a cluster only on `tikv-ctl init`. On loopback it does so
-    /// by itself, even as one of several: `tiup playground` has nobody to run that command.
+    /// by itself, even as one of several: `tiup playground` never runs that command.
     pub(crate) fn waits_for_init(&self) -> bool {
         let by_default = self.url_beyond_loopback().is_some();
 
