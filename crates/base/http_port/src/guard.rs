@@ -30,12 +30,11 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 /// How far a `GET` of a path is open to browsers. All other methods count as `Private`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exposure {
-    /// The response says nothing about the cluster, such as a script of the dashboard. Anybody may
-    /// request it, under any host name.
+    /// The response says nothing about the cluster, such as a script of the dashboard. Any client
+    /// may request it, under any host name.
     Public,
-    /// Monitoring data. Other pages may link to it. It is served under an unknown host name too,
-    /// unless the port listens only on loopback: operators share a dashboard under names of their
-    /// choice, and plain text beyond loopback is already open to the whole network.
+    /// Monitoring data. Other pages may link to it. It is served under an unknown host name too, if
+    /// the browser has used HTTPS: operators share a dashboard through a proxy that ends TLS.
     Report,
     /// It is served only under a known host name, and not to a page of another origin.
     Private,
@@ -166,15 +165,12 @@ impl<B> Guard<B> {
         let known_names = match &self.host_rule {
             HostRule::AnyName => return Ok(()),
             HostRule::AllClients { patterns } => patterns,
-            HostRule::Browsers {
-                names,
-                is_loopback_only,
-            } => {
-                // A port on loopback is shared if a proxy on its machine ends TLS for it.
-                let is_shared = !is_loopback_only || browser::has_secure_url(headers);
-                let is_shared_report = is_shared && exposure == Exposure::Report;
+            HostRule::Browsers { names } => {
+                // A page cannot rebind the name of a proxy that ends TLS.
+                let is_report_over_tls =
+                    exposure == Exposure::Report && browser::has_secure_url(headers);
 
-                if initiator == Initiator::Program || is_shared_report {
+                if initiator == Initiator::Program || is_report_over_tls {
                     return Ok(());
                 }
                 names

@@ -4,7 +4,7 @@
 //! page's origin, and lets the page read the responses. Only the `Host` header gives that away: it
 //! has the page's name, which the server does not know.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 /// The pattern that matches every host name.
 const ANY_HOST: &str = "*";
@@ -20,8 +20,6 @@ pub enum HostRule {
     Browsers {
         /// The server's own names.
         names: Vec<String>,
-        /// Whether the port listens only on loopback.
-        is_loopback_only: bool,
     },
     /// All clients must.
     AllClients {
@@ -31,19 +29,14 @@ pub enum HostRule {
 }
 
 impl HostRule {
-    /// Returns [`HostRule::Browsers`] for a port that is bound to the `listening` addresses.
-    /// `own_addresses` are the server's addresses as configured: `host:port`, or a URL.
+    /// Returns [`HostRule::Browsers`] for a server with `own_addresses`, as they are configured:
+    /// `host:port`, or a URL.
     #[must_use]
-    pub fn for_browsers<'a>(
-        own_addresses: impl IntoIterator<Item = &'a str>,
-        listening: &[SocketAddr],
-    ) -> HostRule {
+    pub fn for_browsers<'a>(own_addresses: impl IntoIterator<Item = &'a str>) -> HostRule {
         let names = own_addresses.into_iter().filter_map(host_of);
-        let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
 
         HostRule::Browsers {
             names: names.map(str::to_owned).collect(),
-            is_loopback_only: listening.iter().all(is_loopback),
         }
     }
 }

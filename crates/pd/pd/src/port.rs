@@ -1,7 +1,7 @@
 //! PD's port. It stays open while its backend changes between the local PD leader and a proxy to
 //! another member.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,17 +85,13 @@ struct Open {
 impl Port {
     /// Binds the configured addresses. Connections wait until the port has a backend.
     pub fn open(config: &PdConfig, runtime: &Runtime) -> Result<Port> {
-        let Listening {
-            listeners,
-            sockets,
-            bound,
-        } = listen(config)?;
+        let Listening { listeners, bound } = listen(config)?;
         let acceptor = config.security.http_acceptor(
             runtime,
             ClientCertificate::Required,
             HttpVersions::TwoAndOne,
         );
-        let guard = http::guard(config, &sockets);
+        let guard = http::guard(config);
         let gate = Gate::of(&config.security);
         let (backend, seen) = watch::channel(None);
         let (accepting, until_closed) = shutdown_pair();
@@ -169,7 +165,6 @@ type HostPort = (String, u16);
 #[derive(Default)]
 struct Listening {
     listeners: Vec<TcpListener>,
-    sockets: Vec<SocketAddr>,
     /// The hosts as configured, with the ports that were picked for port 0.
     bound: Vec<HostPort>,
 }
@@ -183,7 +178,6 @@ fn listen(config: &PdConfig) -> Result<Listening> {
         let (listener, address) = listener::listen(&format!("{host}:{port}"))?;
 
         listening.listeners.push(listener);
-        listening.sockets.push(address);
         listening.bound.push((host.to_owned(), address.port()));
     }
     Ok(listening)

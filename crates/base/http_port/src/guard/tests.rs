@@ -29,10 +29,8 @@ fn guard_with(host_rule: HostRule) -> Guard<()> {
     }
 }
 
-fn guard_on(listening: &str) -> Guard<()> {
-    let listening = [listening.parse().unwrap()];
-
-    guard_with(HostRule::for_browsers(["kv-0.example:2379"], &listening))
+fn plain_text_guard() -> Guard<()> {
+    guard_with(HostRule::for_browsers(["kv-0.example:2379"]))
 }
 
 fn request(line: &str, headers: &[Header]) -> Request<()> {
@@ -63,7 +61,7 @@ fn page_of_another_origin_is_rejected_with_and_without_tls() {
         ("origin", "null"),
     ];
 
-    for guard in [guard_on("0.0.0.0:2379"), guard_with(HostRule::AnyName)] {
+    for guard in [plain_text_guard(), guard_with(HostRule::AnyName)] {
         for line in ["POST /public", "GET /report", "GET /private", "GET /action"] {
             for mark in marks {
                 let verdict = rejection(&guard, line, &[ADDRESS, mark]);
@@ -75,7 +73,7 @@ fn page_of_another_origin_is_rejected_with_and_without_tls() {
 
 #[test]
 fn own_page_and_address_bar_are_admitted() {
-    let guard = guard_on("127.0.0.1:2379");
+    let guard = plain_text_guard();
     let marks = [
         SAME_ORIGIN,
         ("sec-fetch-site", "none"),
@@ -92,7 +90,7 @@ fn own_page_and_address_bar_are_admitted() {
 
 #[test]
 fn link_opens_only_public_paths_and_reports() {
-    let guard = guard_on("127.0.0.1:2379");
+    let guard = plain_text_guard();
     let link = [ADDRESS, CROSS_SITE, NEW_TAB];
     let frame = [ADDRESS, CROSS_SITE, ("sec-fetch-dest", "iframe")];
     let rejected = Some(Rejection::OtherOrigin);
@@ -109,7 +107,7 @@ fn link_opens_only_public_paths_and_reports() {
 
 #[test]
 fn browser_that_names_no_page_may_read_but_not_act() {
-    let guard = guard_on("0.0.0.0:2379");
+    let guard = plain_text_guard();
     let headers = [ADDRESS, CHROMIUM];
 
     assert_eq!(rejection(&guard, "GET /private", &headers), None);
@@ -120,8 +118,8 @@ fn browser_that_names_no_page_may_read_but_not_act() {
 }
 
 #[test]
-fn rebound_page_gets_nothing_from_a_port_on_loopback() {
-    let guard = guard_on("127.0.0.1:2379");
+fn rebound_page_gets_nothing() {
+    let guard = plain_text_guard();
     let marks = [
         CHROMIUM,
         ("accept-language", "*"),
@@ -137,14 +135,22 @@ fn rebound_page_gets_nothing_from_a_port_on_loopback() {
 }
 
 #[test]
-fn shared_port_serves_only_reports_to_a_browser_under_an_unknown_name() {
-    let beyond_loopback = (guard_on("0.0.0.0:2379"), [OTHER_NAME, CHROMIUM]);
-    let behind_tls_proxy = (guard_on("127.0.0.1:2379"), [OTHER_NAME, SAME_ORIGIN]);
+fn browser_behind_a_tls_proxy_gets_only_reports_under_an_unknown_name() {
+    let guard = plain_text_guard();
+    let headers = [OTHER_NAME, SAME_ORIGIN];
 
-    for (guard, headers) in [beyond_loopback, behind_tls_proxy] {
-        assert_eq!(rejection(&guard, "GET /report", &headers), None);
-        assert_eq!(rejection(&guard, "GET /private", &headers), unknown_host());
-        assert_eq!(rejection(&guard, "POST /report", &headers), unknown_host());
+    assert_eq!(rejection(&guard, "GET /report", &headers), None);
+    assert_eq!(rejection(&guard, "GET /private", &headers), unknown_host());
+    assert_eq!(rejection(&guard, "POST /report", &headers), unknown_host());
+}
+
+#[test]
+fn scrapers_and_probes_get_reports_under_any_name() {
+    let guard = plain_text_guard();
+
+    for agent in ["Prometheus/3.5.0", "kube-probe/1.34"] {
+        let headers = [OTHER_NAME, ("user-agent", agent)];
+        assert_eq!(rejection(&guard, "GET /report", &headers), None, "{agent}");
     }
 }
 
@@ -157,7 +163,7 @@ fn program_may_use_any_name_unless_the_rule_is_for_all_clients() {
         ("sec-fetch-mode", "cors"),
     ];
 
-    let for_browsers = guard_on("127.0.0.1:2379");
+    let for_browsers = plain_text_guard();
     let for_all_clients = guard_with(HostRule::AllClients {
         patterns: Vec::new(),
     });
@@ -174,11 +180,8 @@ fn program_may_use_any_name_unless_the_rule_is_for_all_clients() {
 
 #[test]
 fn forwarded_request_passes_a_guard_with_other_names() {
-    let follower = guard_on("127.0.0.1:2379");
-    let leader = guard_with(HostRule::Browsers {
-        names: Vec::new(),
-        is_loopback_only: true,
-    });
+    let follower = plain_text_guard();
+    let leader = guard_with(HostRule::Browsers { names: Vec::new() });
 
     let language = ("accept-language", "en");
     let mut request = request("GET /private", &[OWN_NAME, CHROMIUM, language]);

@@ -100,7 +100,7 @@ impl StatusServer {
 
         let host_rule = match options.acceptor {
             Some(_) => HostRule::AnyName,
-            None => plain_text_host_rule(options.node.config(), addr),
+            None => plain_text_host_rule(options.node.config()),
         };
 
         let shared = Shared {
@@ -140,8 +140,8 @@ impl StatusServer {
     }
 }
 
-/// Returns the host names under which browsers may use the server that is bound to `listening`.
-fn plain_text_host_rule(controller: &ConfigController, listening: SocketAddr) -> HostRule {
+/// Returns the host names under which browsers may use the server without TLS.
+fn plain_text_host_rule(controller: &ConfigController) -> HostRule {
     let config = controller.config();
     let own_addresses = [
         config.server.status_addr.as_str(),
@@ -149,7 +149,7 @@ fn plain_text_host_rule(controller: &ConfigController, listening: SocketAddr) ->
         config.server.advertised(),
     ];
 
-    HostRule::for_browsers(own_addresses, &[listening])
+    HostRule::for_browsers(own_addresses)
 }
 
 /// Returns the limit on request bodies, which follows online changes.

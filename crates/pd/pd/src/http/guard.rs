@@ -1,7 +1,5 @@
 //! What the guard of `http_port` needs to know of PD's client port and peer port.
 
-use std::net::SocketAddr;
-
 use access::Need;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
@@ -11,15 +9,15 @@ use super::http_error;
 use super::roles::needs_of;
 use crate::PdConfig;
 
-/// Returns the guard of a port that is bound to the `listening` addresses.
-pub(crate) fn guard(config: &PdConfig, listening: &[SocketAddr]) -> Guard<Body> {
+/// Returns the guard of the port with the client URLs of `config`.
+pub(crate) fn guard(config: &PdConfig) -> Guard<Body> {
     let host_rule = if config.security.is_enabled() {
         HostRule::AnyName
     } else {
         let own_urls = [&config.client_urls, &config.advertise_client_urls];
         let own_urls = own_urls.into_iter().flatten().map(String::as_str);
 
-        HostRule::for_browsers(own_urls, listening)
+        HostRule::for_browsers(own_urls)
     };
 
     Guard {
