@@ -28,6 +28,7 @@ use serde_json::{Map, Value};
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
+use crate::recovery::AcceptedLosses;
 use crate::service::{Service, Shared};
 use crate::{PdConfig, Result, Stage, health, members, recovery};
 use pd_health::Report;
@@ -269,13 +270,15 @@ impl PdInstance {
     }
 
     /// Starts an unsafe recovery from the permanent loss of the `failed` stores. Acknowledged
-    /// writes may be lost.
+    /// writes may be lost, and a key range without a replica becomes empty.
     pub async fn remove_failed_stores(
         &self,
         failed: BTreeSet<u64>,
         timeout: Duration,
     ) -> Result<()> {
-        recovery::start(&self.service.shared, Some(failed), timeout).await
+        let shared = &self.service.shared;
+
+        recovery::start(shared, Some(failed), AcceptedLosses::ALL, timeout).await
     }
 
     /// Returns the stages of the last recovery so far.

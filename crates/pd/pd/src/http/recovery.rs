@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Body, Http, HttpResult, Json, bad_request};
-use crate::recovery;
+use crate::recovery::{self, AcceptedLosses};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -20,8 +20,10 @@ pub(super) struct Wanted {
     auto_detect: bool,
     /// Seconds.
     timeout: Option<f64>,
-    /// Only assesses what the recovery would do. Upstream PD has no such field.
+    /// Only assesses what the recovery would do. Upstream PD lacks this field and the next two.
     dry_run: bool,
+    allow_empty_ranges: bool,
+    discard_lost_writes: bool,
 }
 
 pub(super) async fn remove_failed_stores(
@@ -44,7 +46,12 @@ pub(super) async fn remove_failed_stores(
             recovery::assess(http.shared(), wanted.stores).await?
         )));
     }
-    recovery::start(&http.service.shared, wanted.stores, timeout).await?;
+
+    let accepted = AcceptedLosses {
+        empty_ranges: wanted.allow_empty_ranges,
+        lost_writes: wanted.discard_lost_writes,
+    };
+    recovery::start(&http.service.shared, wanted.stores, accepted, timeout).await?;
     Ok(Json(json!("Request has been accepted.")))
 }
 

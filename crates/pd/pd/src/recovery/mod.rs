@@ -59,6 +59,50 @@ pub(crate) struct Assessment {
     pub(crate) stores_with_lost_writes: BTreeSet<u64>,
 }
 
+/// The losses that the operator has accepted, beyond that of the writes which only the failed
+/// stores had. `pd-ctl` has no way to accept them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AcceptedLosses {
+    /// A key range without a replica may become empty.
+    pub(crate) empty_ranges: bool,
+    /// The last copy of writes that a region has lost earlier may be destroyed.
+    pub(crate) lost_writes: bool,
+}
+
+impl AcceptedLosses {
+    pub(crate) const ALL: AcceptedLosses = AcceptedLosses {
+        empty_ranges: true,
+        lost_writes: true,
+    };
+
+    /// Rejects a recovery that would lose more.
+    fn check(self, assessment: &Assessment) -> Result<()> {
+        if !assessment.empty_ranges.is_empty() {
+            self.check_empty_ranges()?;
+        }
+
+        match assessment.stores_with_lost_writes.first() {
+            Some(store_id) if !self.lost_writes => Err(Error::Refused(format!(
+                "the recovery would destroy the last copy of lost writes on store {store_id}: \
+                 stop that store, copy its data directory and start it again; then, or to give \
+                 the writes up, run: tikv-ctl recover --discard-lost-writes"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_empty_ranges(self) -> Result<()> {
+        if self.empty_ranges {
+            return Ok(());
+        }
+
+        let text = "some keys have no replica left, and the recovery would make their range \
+                    empty: start a store that has them and try again, or give them up with: \
+                    tikv-ctl recover --allow-empty-ranges";
+        Err(Error::Refused(text.to_owned()))
+    }
+}
+
 /// One stage of a recovery, in the format of PD's progress report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Stage {
@@ -227,9 +271,12 @@ fn discards_lost_writes(shared: &Shared, layout: &Layout<'_>, store_id: u64) -> 
 pub(crate) async fn start(
     shared: &Arc<Shared>,
     failed: Option<BTreeSet<u64>>,
+    accepted: AcceptedLosses,
     timeout: Duration,
 ) -> Result<()> {
     let assessment = assess(shared, failed).await?;
+    accepted.check(&assessment)?;
+
     let (abort, aborted) = shutdown_pair();
     match &mut *shared.recovery.abort.lock() {
         Some(_) => {
@@ -257,7 +304,7 @@ pub(crate) async fn start(
             shared
                 .runtime
                 .timer
-                .timeout(timeout, run(&shared, &assessment, &mut last)),
+                .timeout(timeout, run(&shared, &assessment, accepted, &mut last)),
         );
         let ended = match select(rounds, select(aborted.wait(), shared.stop.wait())).await {
             Either::Left((Ok(result), _)) => Some(result.map_err(|error| error.to_string())),
@@ -280,7 +327,12 @@ pub(crate) async fn start(
 }
 
 /// Runs the rounds, and keeps what they wait for in `last`. Returns the summary.
-async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Result<Vec<String>> {
+async fn run(
+    shared: &Shared,
+    assessment: &Assessment,
+    accepted: AcceptedLosses,
+    last: &mut String,
+) -> Result<Vec<String>> {
     let failed: Vec<u64> = assessment.failed_stores.keys().copied().collect();
     let bury = move |state: &PdState| {
         Ok((
@@ -317,6 +369,13 @@ async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Res
         let round = layout.map_or_else(|why| Round::Wait(why.to_string()), |it| it.next_round());
         match (round, proposed.take(), &reports) {
             (Round::Rebuild(planned), Some(before), Ok(reports)) if planned == before => {
+                // The assessment misses a range whose last replica has vanished since.
+                let creates_empty_region =
+                    |step: &Step| matches!(step, Step::Rebuild { source: None, .. });
+                if planned.values().flatten().any(creates_empty_region) {
+                    accepted.check_empty_ranges()?;
+                }
+
                 steps = planned;
                 let stage = complete(shared, &mut steps, reports).await?;
                 summary.extend(stage.iter().cloned());

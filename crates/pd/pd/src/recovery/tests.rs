@@ -1,5 +1,7 @@
-//! An unsafe recovery never counts a running store as failed. PD runs in virtual time.
+//! An unsafe recovery never counts a running store as failed, and loses only what the operator has
+//! accepted. PD runs in virtual time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +10,10 @@ use engine_mem::MemEngine;
 use futures::future::{join, ready};
 use kvproto::metapb::Store;
 use kvproto::pdpb::StoreStats;
+use pd_core::stores::is_gone;
 use runtime::Stepper;
 
+use super::{AcceptedLosses, Assessment};
 use crate::Error;
 use crate::fixture::{first_region, start_pd, store};
 use crate::instance::PdInstance;
@@ -94,4 +98,60 @@ fn restarted_pd_waits_for_the_next_heartbeat_of_an_unreachable_store() {
         matches!(&result, Err(Error::Refused(reason)) if reason.contains("sends heartbeats")),
         "{result:?}"
     );
+}
+
+#[test]
+fn key_range_without_a_replica_is_given_up_only_on_request() {
+    let stepper = Stepper::new(1);
+    let pd = start_pd(&stepper, MemEngine::new());
+    stepper.block_on(bootstrap(&pd));
+
+    let error = CallError::Unreachable("timed out".to_owned());
+    pd.set_store_control(Arc::new(FakeStores { error }));
+
+    let start = |accepted| {
+        let failed = BTreeSet::from([FAULTY_STORE_ID]);
+        let timeout = Duration::from_secs(60);
+
+        stepper.block_on(super::start(
+            &pd.service.shared,
+            Some(failed),
+            accepted,
+            timeout,
+        ))
+    };
+
+    let result = start(AcceptedLosses::default());
+    assert!(
+        matches!(&result, Err(Error::Refused(reason)) if reason.contains("--allow-empty-ranges")),
+        "{result:?}"
+    );
+    assert!(pd.recovery_stages().is_empty());
+    assert!(!pd.stores().iter().any(is_gone));
+
+    start(AcceptedLosses::ALL).unwrap();
+}
+
+#[test]
+fn last_copy_of_lost_writes_is_destroyed_only_on_request() {
+    let assessment = Assessment {
+        failed_stores: BTreeMap::new(),
+        surviving_stores: BTreeSet::from([HEALTHY_STORE_ID]),
+        lost_regions: 1,
+        corrupt_regions: 0,
+        empty_ranges: Vec::new(),
+        stores_with_lost_writes: BTreeSet::from([HEALTHY_STORE_ID]),
+    };
+    let only_empty_ranges = AcceptedLosses {
+        empty_ranges: true,
+        lost_writes: false,
+    };
+
+    let reason = only_empty_ranges
+        .check(&assessment)
+        .unwrap_err()
+        .to_string();
+    assert!(reason.contains("--discard-lost-writes"), "{reason}");
+
+    AcceptedLosses::ALL.check(&assessment).unwrap();
 }

@@ -351,7 +351,11 @@ impl Guide<'_> {
         if !self.confirm(&describe(&found))? {
             return Ok(None);
         }
-        post(json!({"stores": Vec::from_iter(found.failed_stores.keys())}))?;
+        post(json!({
+            "stores": Vec::from_iter(found.failed_stores.keys()),
+            "allow-empty-ranges": self.args.allow_empty_ranges,
+            "discard-lost-writes": self.args.discard_lost_writes,
+        }))?;
 
         self.follow_recovery(&pd).await?;
         Ok(Some(count))
