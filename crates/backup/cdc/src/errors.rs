@@ -43,6 +43,18 @@ pub(crate) fn of_gap(gap: Gap) -> cdcpb::Error {
     failure.attached_to(compatibility(reason))
 }
 
+/// Stops a changefeed of TiCDC whose checkpoint is below the end of a gap of all keys.
+pub(crate) fn of_lost_writes(gap: &Gap) -> cdcpb::Error {
+    let ts = gap.end.unwrap_or(gap.ts);
+
+    compatibility(format!(
+        "the cluster was recovered or has returned to a copy of its disks at {ts}, so the target \
+         may have rows that the source has lost: copy the tables again and create a new \
+         changefeed, or skip all changes up to then with `cdc cli changefeed resume \
+         --overwrite-checkpoint-ts={ts}`"
+    ))
+}
+
 pub(crate) fn of_end(region_id: u64, end: End) -> cdcpb::Error {
     let mut error = cdcpb::Error::default();
 

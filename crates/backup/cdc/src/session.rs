@@ -104,7 +104,7 @@ impl<E: KvEngine> Session<E> {
     pub(crate) fn new(hub: &Hub<E>, options: StreamOptions) -> Self {
         let (name, gaps) = match &options.watch {
             Some(watch) => (watch.name.clone(), Gaps::Reported),
-            None => (options.peer.clone(), Gaps::Ignored),
+            None => (options.peer.clone(), Gaps::OfAllKeys),
         };
 
         Session {
@@ -255,8 +255,11 @@ impl<E: KvEngine> Session<E> {
                 Event::Initialized => Ok(vec![Row::initialized()]),
                 Event::Ended(end) => Err(end),
                 Event::Gap { gap, .. } => {
-                    self.outgoing
-                        .push_back(Outgoing::End(id, errors::of_gap(gap)));
+                    let error = match self.options.watch {
+                        Some(_) => errors::of_gap(gap),
+                        None => errors::of_lost_writes(&gap),
+                    };
+                    self.outgoing.push_back(Outgoing::End(id, error));
                     continue;
                 }
                 Event::Resolved(ts) => {

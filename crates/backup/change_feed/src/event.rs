@@ -45,7 +45,10 @@ pub enum Gaps {
     Reported,
     /// It gets [`Event::Gap`] at the start and at the end of each, and then a copy of the range.
     Copied,
-    /// It learns of them in another way, as TiCDC does from DDL jobs.
+    /// It gets [`Event::Gap`] only for a recorded gap of all keys after its checkpoint, which means
+    /// that the cluster may have lost commits. TiCDC learns of the others from DDL jobs.
+    OfAllKeys,
+    /// It is told of none.
     Ignored,
 }
 

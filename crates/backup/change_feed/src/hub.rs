@@ -139,7 +139,7 @@ impl<E: KvEngine> Hub<E> {
         drop(consumers);
 
         let inbox = Arc::new(Inbox::new(account));
-        if gaps != Gaps::Ignored {
+        if matches!(gaps, Gaps::Reported | Gaps::Copied) {
             self.0.gaps.report_to(&inbox);
         }
         Subscriber::new(self.clone(), inbox, status, gaps, linger)

@@ -455,7 +455,7 @@ impl<E: KvEngine> Subscriber<E> {
         match (is_complete, self.gaps) {
             (Err(end), _) => self.end(id, end),
             (Ok(false), _) => self.scanning.push_back(id),
-            (Ok(true), Gaps::Reported | Gaps::Copied) => {
+            (Ok(true), Gaps::Reported | Gaps::Copied | Gaps::OfAllKeys) => {
                 subscription.phase = Phase::CheckingGaps;
                 self.unchecked.push(id);
             }
@@ -497,7 +497,7 @@ impl<E: KvEngine> Subscriber<E> {
         let engine = &self.hub.parts().engine;
         let gaps_in_flight = match self.gaps {
             Gaps::Reported | Gaps::Copied => self.hub.gaps().in_flight(),
-            Gaps::Ignored => Vec::new(),
+            Gaps::OfAllKeys | Gaps::Ignored => Vec::new(),
         };
 
         let mut ended = Vec::new();

@@ -130,11 +130,16 @@ impl<S: Snapshot> Subscription<S> {
     pub(crate) fn handle_gap(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
         self.destroyed.remove_covered(&gap.range);
 
+        let is_of_all_keys = gap.range == KeyRange::default();
         let gap = gap.within(&self.whole_keys()?)?;
         let complete_until = self.complete_until();
 
         match (gaps, gap.end) {
-            (Gaps::Ignored, _) => None,
+            (Gaps::OfAllKeys, Some(_)) if is_of_all_keys => Some(Event::Gap {
+                gap,
+                complete_until,
+            }),
+            (Gaps::OfAllKeys | Gaps::Ignored, _) => None,
             (Gaps::Copied, _) => {
                 let resolved_ts = self.resolved_within(&gap.range);
                 Some(self.uncopied.add(gap, complete_until.max(resolved_ts)))

@@ -1,7 +1,9 @@
 //! Rows, old values, resolved timestamps and errors on the wire.
 
 use client::{Client, TransactionOptions};
+use cluster_control::gap_records::Gap;
 use kvproto::cdcpb::ChangeDataRequest_KvAPI as KvApi;
+use kvproto::etcdserverpb::{KvClient, PutRequest};
 use kvproto::kvrpcpb::{
     CleanupRequest, DeleteRangeRequest, FlashbackToVersionRequest, MvccGetByKeyRequest, MvccInfo,
     PrepareFlashbackToVersionRequest, SplitRegionRequest,
@@ -14,7 +16,7 @@ use super::stream::Stream;
 use super::{commit, commit_with, connect};
 use crate::failures::{ctl, eventually, text};
 use crate::servers::start_one_region;
-use crate::wire::{Outcome, Rpc, Wire};
+use crate::wire::{Outcome, Rpc, Wire, channel};
 
 pub(super) const ALL_KEYS: [&str; 2] = ["", ""];
 pub(super) const LONG_TTL_MS: u64 = 600_000;
@@ -292,6 +294,38 @@ async fn name_is_free_again_after_each_way_to_end() {
         .set_region_epoch(region.unwrap().get_region_epoch().clone());
     stream.subscribe(1, ALL_KEYS, checkpoint).await;
     stream.until_resolved(1, store.now().await).await;
+}
+
+#[tokio::test]
+async fn changefeed_passes_a_range_deletion_but_not_a_recovery() {
+    let store = Store::start("").await;
+    let mut stream = store.stream();
+    let checkpoint = store.now().await;
+
+    delete_range(&store.wire, ["a", "z"]).await;
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    stream.until_resolved(1, store.now().await).await;
+
+    // PD writes this record at the start of a recovery.
+    let recovered_at = store.now().await;
+    let gap = Gap::of_all_keys(recovered_at.into());
+
+    let mut record = PutRequest::default();
+    record.set_key(gap.key());
+    record.set_value(gap.value());
+
+    let etcd = KvClient::new(channel(&store.server.pd_endpoints()[0]));
+    etcd.put(&record).unwrap();
+
+    stream.subscribe(2, ALL_KEYS, checkpoint).await;
+    let mut error = stream.until_error(2).await;
+
+    let reason = error.take_compatibility().required_version;
+    let way_forward = format!("--overwrite-checkpoint-ts={recovered_at}");
+    assert!(reason.contains(&way_forward), "{reason}");
+
+    stream.subscribe(3, ALL_KEYS, recovered_at).await;
+    stream.until_resolved(3, store.now().await).await;
 }
 
 #[tokio::test]
