@@ -1,7 +1,7 @@
 //! The RPCs of `pdpb.PD`. All others return `UNIMPLEMENTED`.
 
-use access::Mode;
-use cluster_control::access_policy::CHECKS_ROLES;
+use access::{Mode, Policy};
+use cluster_control::access_policy::{self, CHECKS_ROLES};
 use cluster_control::extension::Extension as _;
 use cluster_control::floors::StartReport;
 use cluster_control::settings::settings_of;
@@ -244,6 +244,12 @@ impl Service {
         let cluster_id = self.shared.cluster_id;
         let unix_seconds = self.unix_nanos() / 1_000_000_000;
         let cluster = &self.shared.cluster;
+
+        // Before the bootstrap, so that no crash leaves a cluster with data and without roles.
+        if required {
+            self.enforce_roles_if_new().await?;
+        }
+
         let plan = move |state: &PdState| {
             if !required && !state.is_bootstrapped() {
                 let text = "bootstrap: store and region are needed";
@@ -257,6 +263,26 @@ impl Service {
         let mut response = BootstrapResponse::default();
         response.set_replication_status(ReplicationStatus::default());
         Ok(response)
+    }
+
+    /// Gives a cluster with TLS its first policy, unless it has a store or a policy already.
+    ///
+    /// A PD that has founded a cluster by itself does this only for its first store. Until then it
+    /// may still be the empty PD that `tikv-ctl recover` fills, for a cluster that keeps its mode.
+    async fn enforce_roles_if_new(&self) -> Result<()> {
+        let shared = &self.shared;
+        if !shared.security.is_enabled() {
+            return Ok(());
+        }
+
+        let look = |state: &PdState| Ok(state.is_bootstrapped());
+        if shared.cluster.read_durable(look).await? {
+            return Ok(());
+        }
+
+        let installed =
+            access_policy::install(&shared.gate, Policy::of_new_cluster(), &shared.runtime).await;
+        installed.map_err(Error::Refused)
     }
 
     async fn bootstrapped(&self, req: IsBootstrappedRequest) -> Result<IsBootstrappedResponse> {

@@ -65,8 +65,10 @@ impl Protected {
             ctl_flags += AS_NODE;
         }
 
-        if protection == Protection::Roles {
-            enforce_roles(&ctl_flags, keys.path())?;
+        match protection {
+            Protection::Tls => run_ctl(keys.path(), &format!("{ctl_flags} access mode off"))?,
+            Protection::Roles => enforce_roles(&ctl_flags, keys.path())?,
+            Protection::None | Protection::Encryption => {}
         }
 
         Ok(Protected {

@@ -10,7 +10,8 @@ use super::layout::{Api, COUNTER_PREFIX, KeyMode, Layout};
 use crate::cluster::Cluster;
 use crate::identity::Identity;
 
-const ADMIN: &str = "root";
+/// A new cluster grants this name the role `admin`.
+const ADMIN: &str = "admin";
 const APPLICATION: &str = "application";
 const CARELESS: &str = "careless";
 

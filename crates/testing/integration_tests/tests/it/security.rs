@@ -87,7 +87,15 @@ impl Site {
 
     async fn start(&self) -> TikvServer {
         let builder = TikvServer::builder().config(&self.config());
-        builder.trust(self.anonymous()).start().await.unwrap()
+        let server = builder.trust(self.anonymous()).start().await.unwrap();
+
+        self.grant_role(&server.pd_endpoints()[0]);
+        server
+    }
+
+    /// Runs the page's command that gives the certificate `client` its role.
+    fn grant_role(&self, pd_address: &str) {
+        self.run(&block("access grant").replace("127.0.0.1:2379", pd_address));
     }
 
     fn anonymous(&self) -> Trust {
@@ -183,6 +191,8 @@ async fn a_standalone_pd_uses_tls_too() {
         .start()
         .await
         .unwrap();
+    site.grant_role(&pd.address().to_string());
+
     let endpoints = vec![pd.address().to_string()];
     let raw = RawClient::new_with_config(endpoints, site.client()).await;
     raw.unwrap()
@@ -499,6 +509,7 @@ async fn health_check_reports_a_certificate_until_it_is_renewed() {
         .config(&site.config())
         .config("[raftstore]\npd-store-heartbeat-tick-interval = '200ms'");
     let server = builder.trust(site.anonymous()).start().await.unwrap();
+    site.grant_role(&server.pd_endpoints()[0]);
 
     let status = with_addresses(block("tikv-ctl --ca-path"), &server).replace(" store", " status");
     let is_reported = || text(&site.output(&status)).contains("expires within 24 h");

@@ -166,7 +166,7 @@ impl Servers {
             });
         }
 
-        let tls_files = ["ca.pem", "soak.pem", "soak-key.pem"];
+        let tls_files = ["ca.pem", "admin.pem", "admin-key.pem"];
         let access = Access {
             pd: Vec::from_iter((0..SERVERS).map(pd_of)).join(","),
             keyspace: None,
@@ -348,7 +348,7 @@ fn create_secrets(secrets: &Path) -> anyhow::Result<()> {
     let commands: [&[&str]; 4] = [
         &["cert", "create-ca", "--dir", "."],
         &["cert", "create-node", "127.0.0.1", "--dir", "."],
-        &["cert", "create-client", "soak", "--dir", "."],
+        &["cert", "create-client", "admin", "--dir", "."],
         &["encryption", "create-key", "master.key"],
     ];
     for words in commands {

@@ -149,14 +149,14 @@ async fn enforce_is_rejected_while_it_would_lock_out_the_caller_or_a_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_without_a_policy_takes_one_only_from_a_node() {
+async fn server_in_the_mode_off_takes_a_policy_only_from_a_node() {
     let site = Site::start(1, "").await;
 
     let pd = PdClient::new(site.channel(ROOT, site.pd_address(0)));
     let offer = json!({
         "cluster-id": request_header(&pd).cluster_id,
         "policy": {
-            "revision": 1,
+            "revision": i64::MAX,
             "mode": "enforce",
             "grants": [{"name": "guest", "role": "admin"}],
         },
@@ -188,6 +188,17 @@ async fn server_joins_a_cluster_that_enforces_roles() {
 
     site.servers[0].stop().await.unwrap();
     assert_eq!(site.run("app", "txn get a/1"), "before\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_that_founds_itself_enforces_roles() {
+    let mut site = Site::new();
+    let server = site.server("node", "").start().await.unwrap();
+    site.servers.push(server);
+
+    assert!(is_read_denied(&site, 0, "guest"));
+    site.fails("guest", "access grant guest admin", DENIED);
+    site.run("admin", "txn put key value");
 }
 
 #[tokio::test]
@@ -269,7 +280,7 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
         .await
         .unwrap();
 
-    // An old copy of PD's directory has the cluster, but no policy.
+    // An old copy of PD's directory has the cluster in the mode `off`.
     let store = site.server("node", "");
     site.add(store.pd_endpoints(pd.address().to_string())).await;
     pd.kill().unwrap();

@@ -84,8 +84,14 @@ impl Site {
         site
     }
 
+    /// Starts a server. After the first one, it undoes the policy of a new cluster.
     pub(super) async fn add(&mut self, server: ServerBuilder) {
         self.servers.push(server.start().await.unwrap());
+
+        if self.servers.len() == 1 {
+            self.run("node", "access mode off");
+            self.run("node", "access revoke admin");
+        }
     }
 
     /// Waits until each region has three voters.
