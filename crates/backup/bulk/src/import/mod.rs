@@ -1,6 +1,7 @@
 //! An import: it sorts pairs, and loads them by SST ingest at one timestamp.
 
 mod ascending;
+mod cipher;
 mod load;
 mod run;
 mod sort;
@@ -64,7 +65,7 @@ impl<'a> Import<'a> {
 
         let sorter = Sorter::new(
             &std::env::temp_dir(),
-            cluster.client.runtime().spawner.clone(),
+            cluster.client.runtime(),
             destination.prefix(),
             REGION_BYTES,
         );

@@ -1,4 +1,4 @@
-//! Sorts any number of pairs in bounded memory, with temporary files.
+//! Sorts any number of pairs in bounded memory, with encrypted temporary files.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
@@ -9,9 +9,10 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
-use runtime::{JoinHandle, Spawner};
+use runtime::{JoinHandle, Rng, Runtime, Spawner};
 use tempfile::{NamedTempFile, TempDir, TempPath};
 
+use super::cipher::{EncryptedFile, FileKey};
 use super::run::{Run, RunSummary, Visit};
 use crate::{Error, Result};
 
@@ -27,13 +28,16 @@ const LENGTH_BYTES: usize = size_of::<usize>();
 /// A run in a temporary file, which is deleted on drop.
 pub(crate) struct RunFile {
     path: TempPath,
+    file_key: FileKey,
     summary: RunSummary,
 }
 
 impl RunFile {
     fn open(&self) -> io::Result<RunReader> {
+        let file = self.file_key.wrap(File::open(&self.path)?)?;
+
         Ok(RunReader {
-            file: BufReader::with_capacity(BUFFER_BYTES, File::open(&self.path)?),
+            file: BufReader::with_capacity(BUFFER_BYTES, file),
             key: Vec::new(),
             value: Vec::new(),
         })
@@ -71,7 +75,7 @@ pub(crate) fn temporary_file_error(error: io::Error) -> Error {
 
 /// A cursor that starts before the first pair of a run.
 struct RunReader {
-    file: BufReader<File>,
+    file: BufReader<EncryptedFile>,
     key: Vec<u8>,
     value: Vec<u8>,
 }
@@ -105,10 +109,11 @@ impl RunReader {
 /// Writes ascending pairs into runs that follow each other.
 struct RunWriter {
     dir: PathBuf,
+    rng: Rng,
     prefix_bytes: usize,
     /// A run ends when it has this many bytes of keys and values.
     run_bytes: u64,
-    open: Option<(BufWriter<File>, RunFile)>,
+    open: Option<(BufWriter<EncryptedFile>, RunFile)>,
     finished: Vec<RunFile>,
 }
 
@@ -118,8 +123,12 @@ impl RunWriter {
             Some(open) => open,
             none => {
                 let (file, path) = NamedTempFile::new_in(&self.dir)?.into_parts();
+                let file_key = FileKey::generate(&self.rng);
+                let file = file_key.wrap(file)?;
+
                 let run = RunFile {
                     path,
+                    file_key,
                     summary: RunSummary::default(),
                 };
                 none.insert((BufWriter::with_capacity(BUFFER_BYTES, file), run))
@@ -237,6 +246,7 @@ pub(crate) struct Sorter {
     spills: Spills,
     dir: TempDir,
     spawner: Spawner,
+    rng: Rng,
     prefix: Vec<u8>,
     run_bytes: u64,
     buffer: Buffer,
@@ -270,12 +280,10 @@ impl Sorted {
 }
 
 impl Sorter {
-    pub(crate) fn in_temp_dir(runtime: &runtime::Runtime) -> Result<Sorter> {
-        let spawner = runtime.spawner.clone();
-
+    pub(crate) fn in_temp_dir(runtime: &Runtime) -> Result<Sorter> {
         Sorter::new(
             &std::env::temp_dir(),
-            spawner,
+            runtime,
             Vec::new(),
             crate::ingest::REGION_BYTES,
         )
@@ -285,14 +293,15 @@ impl Sorter {
     /// `run_bytes` limits each buffer, and each run of the result.
     pub(crate) fn new(
         parent: &Path,
-        spawner: Spawner,
+        runtime: &Runtime,
         prefix: Vec<u8>,
         run_bytes: u64,
     ) -> io::Result<Sorter> {
         Ok(Sorter {
             spills: Spills::default(),
             dir: TempDir::with_prefix_in("tikv-import-", parent)?,
-            spawner,
+            spawner: runtime.spawner.clone(),
+            rng: runtime.rng.clone(),
             prefix,
             run_bytes,
             buffer: Buffer::default(),
@@ -312,6 +321,7 @@ impl Sorter {
     fn writer(&self, run_bytes: u64) -> RunWriter {
         RunWriter {
             dir: self.dir.path().to_owned(),
+            rng: self.rng.clone(),
             prefix_bytes: self.prefix.len(),
             run_bytes,
             open: None,
@@ -431,10 +441,9 @@ mod tests {
     use super::*;
 
     fn assert_result_is_that_of_a_map(pairs: &[(u8, u8)], run_bytes: u64) {
-        let runtime = runtime::Runtime::system("test", 1).unwrap();
-        let spawner = runtime.spawner.clone();
+        let runtime = Runtime::system("test", 1).unwrap();
         let mut sorter =
-            Sorter::new(&std::env::temp_dir(), spawner, b"p".to_vec(), run_bytes).unwrap();
+            Sorter::new(&std::env::temp_dir(), &runtime, b"p".to_vec(), run_bytes).unwrap();
         let mut expected = BTreeMap::new();
         for (key, value) in pairs {
             sorter.push(&[*key], &[*value]).unwrap();
@@ -456,6 +465,24 @@ mod tests {
 
         let files = sorted._dir.path().read_dir().unwrap();
         assert_eq!(files.count(), sorted.runs.len());
+    }
+
+    #[test]
+    fn temporary_files_show_no_key_and_no_value_and_share_no_keystream() {
+        const SECRET: &[u8] = b"a customer's secret";
+
+        let runtime = Runtime::system("test", 1).unwrap();
+        let stored_bytes = || {
+            let mut sorter = Sorter::in_temp_dir(&runtime).unwrap();
+            sorter.push(SECRET, SECRET).unwrap();
+
+            let sorted = sorter.finish().unwrap();
+            fs::read(&sorted.runs[0].path).unwrap()
+        };
+
+        let stored = stored_bytes();
+        assert!(!stored.windows(SECRET.len()).any(|window| window == SECRET));
+        assert_ne!(stored, stored_bytes());
     }
 
     #[test]
