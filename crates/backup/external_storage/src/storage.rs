@@ -42,8 +42,8 @@ pub trait ExternalStorage: Send + Sync {
             return Ok(existing);
         }
 
-        // The response does not tell who has come first: if it is lost, the retry finds the name
-        // taken by the first attempt.
+        // The response does not tell which writer has come first: if it is lost, the retry finds
+        // the name taken by the first attempt.
         self.write_if_absent(name, bytes)?;
 
         let stored = self.read_all(name)?;

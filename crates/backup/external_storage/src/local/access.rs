@@ -1,10 +1,10 @@
-//! Decides who may use a new file or directory of a storage.
+//! Sets the owner, the group and the mode of a new file or directory of a storage.
 //!
 //! The stores and the operator may be different Unix users, and the systemd unit of a store has the
 //! umask 0077. So the umask plays no part. A new entry follows its parent directory:
 //!
 //! 1. It gets the group of the directory, and also its owner if root creates it.
-//! 2. It is open to those with whom the directory is shared on purpose. The modes 0755 and 1777
+//! 2. It is open to the users that the directory's mode admits on purpose. The modes 0755 and 1777
 //!    are what `mkdir` and `/tmp` have anyway, so they share nothing.
 
 use std::fs::{self, File, Metadata, Permissions};
@@ -92,8 +92,8 @@ fn shared_mode(directory_mode: u32) -> u32 {
     }
 }
 
-/// Returns the user to whom root gives an entry. In a directory of root's own, a file that root
-/// replaces stays with the user who has written it.
+/// Returns the owner for an entry that root creates. In a directory of root's own, a file that root
+/// replaces keeps its previous owner.
 fn owner_for(directory: &Metadata, final_path: &Path) -> u32 {
     if directory.uid() != ROOT_UID {
         return directory.uid();
