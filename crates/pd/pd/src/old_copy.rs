@@ -6,12 +6,13 @@
 
 mod store_reports;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
 use cluster_control::floors::TSO_LAG_MAX_MS;
 use cluster_control::{Floors, floors};
-use futures::future::join_all;
+use futures::future::{Either, join_all, select};
 use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::metapb::{Region, Store};
 use pd_core::state::PdState;
@@ -88,6 +89,24 @@ impl PdInstance {
                 Err(error) => tracing::error!(%error, "failed to reset the watches of an old copy"),
             }
         }
+    }
+
+    /// Calls `on_reported` once enough stores have reported after
+    /// [`catch_up_with_stores`](Self::catch_up_with_stores), unless this PD stops before. The TSO's
+    /// bound is then stored above their floors, so a later leader need not ask again.
+    pub fn after_store_reports(&self, on_reported: impl FnOnce() + Send + 'static) {
+        let shared = Arc::clone(&self.service.shared);
+
+        let waiting = async move {
+            while is_waiting_for_stores(&shared) {
+                let pause = shared.runtime.timer.sleep(REPORTS_POLL_INTERVAL);
+                if let Either::Left(_) = select(shared.stop.wait(), pause).await {
+                    return;
+                }
+            }
+            on_reported();
+        };
+        drop(self.service.shared.runtime.spawner.spawn(waiting));
     }
 }
 

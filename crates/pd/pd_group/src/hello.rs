@@ -38,6 +38,9 @@ pub(crate) struct Hello {
     pub(crate) unix_ms: u64,
     /// The term in which the server serves as the leader.
     pub(crate) leads_in: Option<u64>,
+    /// Whether the server's metadata may be an old copy: since its start, it has seen no leader
+    /// complete the wait for the stores' reports.
+    pub(crate) awaits_store_reports: bool,
     pub(crate) is_low_on_space: bool,
     /// When the server's TLS certificate expires, in seconds since the Unix epoch.
     pub(crate) certificate_expires_at: Option<u64>,

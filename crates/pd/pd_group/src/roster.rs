@@ -161,6 +161,7 @@ impl<E: KvEngine> Roster<E> {
             store_id: self.local.store_id(),
             unix_ms: self.clock.unix_millis(),
             leads_in: self.serving.lock().as_ref().map(|(term, _)| *term),
+            awaits_store_reports: self.local.awaits_store_reports(),
             is_low_on_space: self.local.is_low_on_space(),
             certificate_expires_at: self.local.channels.security.certificate_expires_at(),
             is_insecure: self.local.is_insecure,

@@ -119,13 +119,14 @@ impl<E: KvEngine> Running<E> {
             return Some(Rejection::Removed);
         }
 
-        let another_leads = responses.values().flatten().any(|hello| {
+        let other_leader = responses.values().flatten().find(|hello| {
             hello.cluster_id == roster.identity.cluster_id
                 && hello.member_id != roster.identity.member_id
                 && hello.leads_in.is_some()
         });
-        if another_leads {
-            self.local.has_known_leader.store(true, Ordering::Relaxed);
+        let another_leads = other_leader.is_some();
+        if other_leader.is_some_and(|leader| !leader.awaits_store_reports) {
+            self.local.record_store_reports();
         }
 
         let reason = match roster.damage.get()? {

@@ -90,8 +90,9 @@ pub(crate) struct Local {
     /// The URLs of `join` and `initial-cluster`.
     configured: Vec<String>,
     is_low_on_space: AtomicBool,
-    /// Whether this process has been a leader, or has greeted one.
-    has_known_leader: AtomicBool,
+    /// Whether a leader has completed its wait for the stores' reports: this process, or one that
+    /// it has greeted.
+    have_stores_reported: AtomicBool,
     /// Whether this process has forced a new cluster.
     has_forced: AtomicBool,
     interruption: Mutex<Option<Interruption>>,
@@ -124,7 +125,7 @@ impl Local {
             host: options.host.clone(),
             configured: [&options.join[..], &options.initial_cluster].concat(),
             is_low_on_space: AtomicBool::new(false),
-            has_known_leader: AtomicBool::new(false),
+            have_stores_reported: AtomicBool::new(false),
             has_forced: AtomicBool::new(false),
             interruption: Mutex::default(),
             interrupted: Notify::new(),
@@ -187,6 +188,15 @@ impl Local {
 
     pub(crate) fn is_low_on_space(&self) -> bool {
         self.is_low_on_space.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this server must wait for the stores' reports if it becomes the leader.
+    pub(crate) fn awaits_store_reports(&self) -> bool {
+        !self.have_stores_reported.load(Ordering::Relaxed)
+    }
+
+    fn record_store_reports(&self) {
+        self.have_stores_reported.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn interrupt(&self, interruption: Interruption) {
@@ -471,10 +481,13 @@ impl<E: KvEngine> Running<E> {
         let _held = instance.hold_health_checks().await;
         let handlers = frontend.open(instance, roster.me()).await?;
 
-        // Only a start can bring an old copy back, and a failover must not wait for any store.
-        if !self.local.has_known_leader.load(Ordering::Relaxed) {
+        // Only a start can bring an old copy back, and a failover must not wait for any store,
+        // unless the former leader was still waiting.
+        if self.local.awaits_store_reports() {
             instance.catch_up_with_stores().await;
-            self.local.has_known_leader.store(true, Ordering::Relaxed);
+
+            let local = Arc::clone(&self.local);
+            instance.after_store_reports(move || local.record_store_reports());
         }
 
         self.install(handlers, roster);

@@ -327,6 +327,36 @@ fn assert_restored_pd_passes(site: &mut Site, timestamp: u64) {
 }
 
 #[test]
+fn change_of_the_pd_leader_does_not_end_the_wait_for_the_stores() {
+    let pds = 0..3;
+    let stores = 3..6;
+    let mut site = Site::separate(pds.len());
+    let before = site.timestamp();
+
+    for number in stores.clone().chain(pds.clone()) {
+        site.kill(number);
+    }
+    for number in pds {
+        site.restart(number);
+    }
+
+    // The last of these leaders has led before, and has greeted another leader.
+    for number in [0, 1, 0] {
+        site.until("PD has a leader", || site.ctl("members").0 == 0);
+        site.make_pd_leader(number);
+    }
+    site.until("PD has a leader", || site.ctl("members").0 == 0);
+
+    let (code, output) = site.ctl("--timeout 2s timestamp");
+    assert_eq!(code, 1, "{output}");
+
+    for number in stores {
+        site.restart(number);
+    }
+    assert!(site.timestamp() > before);
+}
+
+#[test]
 fn restored_pd_passes_a_commit_right_after_a_jump_of_the_tso() {
     let mut site = start_pd_and_store();
     copy_pd(&mut site);
