@@ -84,7 +84,9 @@ fn lost_entries<S: Storage>(raft: &Raft<S>, message: &Message) -> Option<String>
 /// Returns an index at which the log of a new leader differs from what this peer has committed.
 /// Raft rules that out, unless a voter has lost its state.
 fn committed_conflict<S: Storage>(raft: &Raft<S>, message: &Message) -> Option<u64> {
-    if message.get_msg_type() != MessageType::MsgAppend {
+    // A snapshot names a compacted entry in place of the previous one, or has term 0 there.
+    let kind = message.get_msg_type();
+    if !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot) {
         return None;
     }
 

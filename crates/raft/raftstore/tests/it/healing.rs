@@ -177,3 +177,32 @@ fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them(steps: Vec<Rec
     assert_eq!(marked.unwrap(), [1]);
     assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
 }
+
+#[test]
+fn snapshot_does_not_replace_writes_that_the_leader_lacks() {
+    let mut cluster = cluster_with_an_old_copy();
+    cluster.start(2);
+    cluster.start(3);
+    cluster.live(60);
+    let leader = cluster.leader(1).unwrap();
+
+    // The leader compacts the entries that conflict with those of store 1.
+    for _ in 0..20 {
+        cluster.put(leader, 1, "other", "value");
+        cluster.live(1);
+    }
+    for _ in 0..5 {
+        cluster.store(leader).force_compactions(&[1]);
+        cluster.run(leader);
+        cluster.settle();
+        cluster.store(leader).remove_compacted().unwrap();
+    }
+    assert!(cluster.store(leader).log_entries() < 10);
+
+    cluster.start(1);
+    cluster.live(20);
+
+    let marked = old_copy::regions_with_lost_writes(&cluster.nodes[&1].engine);
+    assert_eq!(marked.unwrap(), [1]);
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
+}

@@ -186,12 +186,13 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn wrap_all(&mut self, messages: Vec<Message>) -> Vec<RaftMessage> {
         let mut wrapped = Vec::with_capacity(messages.len());
 
-        for message in messages {
+        for mut message in messages {
             let facts = self.group.facts();
             match message.get_msg_type() {
                 // From now on the transferee may become leader at any time.
                 MessageType::MsgTimeoutNow => self.lease.end(),
                 MessageType::MsgAppend => self.flow.charge_new_entries(&facts, &message),
+                MessageType::MsgSnapshot => self.group.name_compacted_entry(&mut message),
                 _ => {}
             }
 
