@@ -207,8 +207,8 @@ impl Client {
         self.router().timestamp().await
     }
 
-    /// Returns the client for raw keys. Under API V1, keep them in other ranges than transactional
-    /// keys: there the two kinds share one key space, and a scan of one fails on the other.
+    /// Returns the client for raw keys. On TiKV under API V1, keep them in other ranges than
+    /// transactional keys: its stores do not tell the two kinds apart.
     #[must_use]
     pub fn raw(&self) -> RawClient {
         RawClient::new(self.clone())

@@ -128,7 +128,7 @@ impl RawClient {
         self
     }
 
-    /// Returns a client that sends a put or delete again if its response is lost, so that a failover
+    /// Returns a client that repeats a put or delete whose response is lost, so that a failover
     /// fails no call.
     ///
     /// The stores may then apply the write twice, the second time over a later write. That suits
