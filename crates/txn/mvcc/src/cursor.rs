@@ -4,7 +4,7 @@ use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
 use txn_types::{Key, TS_LEN, TimeStamp, WriteRef};
 
-use crate::{CfStatistics, Error, Result, SEEK_BOUND};
+use crate::{CfStatistics, Error, Result, SEEK_BOUND, is_raw_key};
 
 /// An engine iterator that counts its operations.
 pub(crate) struct Cursor<I> {
@@ -60,6 +60,20 @@ impl<I: EngineIterator> Cursor<I> {
 
     pub(crate) fn value(&self) -> &[u8] {
         self.iter.value()
+    }
+
+    /// Returns whether the current entry of `cf` is a raw pair of API V1.
+    pub(crate) fn is_on_raw_key(&self, cf: Cf) -> bool {
+        self.valid() && is_raw_key(cf, self.key())
+    }
+
+    /// Moves forward while the current entry of `cf` is a raw pair. Returns whether it is on an
+    /// entry then.
+    pub(crate) fn skip_raw_keys(&mut self, cf: Cf) -> Result<bool> {
+        while self.is_on_raw_key(cf) {
+            self.next()?;
+        }
+        Ok(self.valid())
     }
 
     /// Moves forward to the first entry at or after `target`: step by step while that may be

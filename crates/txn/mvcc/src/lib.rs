@@ -23,7 +23,7 @@ pub use scanner::ranges::{RangesScanner, ScanRange};
 pub use scanner::{Direction, KvPair, Row, Scanner, Step, Stop};
 pub use statistics::{CfStatistics, Statistics};
 pub use txn::{MvccTxn, PendingLock};
-pub use txn_entries::{TxnEntries, user_key_in};
+pub use txn_entries::{TxnEntries, is_raw_key, user_key_in};
 pub use view::{ReadView, ValueEntry};
 
 /// From this distance on, a client's read follows the last-change pointer of a record.

@@ -216,6 +216,10 @@ impl<S: Snapshot> StartTsSearch<S> {
     /// The key of the entry under the cursor, if the transaction left that.
     fn key_of_it(&self) -> Result<Option<Key>> {
         let cursor = &self.cursor;
+        if cursor.is_on_raw_key(self.cf) {
+            return Ok(None);
+        }
+
         if self.cf == Cf::Write {
             let is_its = cursor.write()?.start_ts == self.start_ts;
             return Ok(match is_its {

@@ -32,6 +32,21 @@ pub fn user_key_in(cf: Cf, stored_key: &[u8]) -> Option<&[u8]> {
     (encoded_len == user_key.len()).then_some(user_key)
 }
 
+/// Returns whether the form of `stored_key` alone shows that it is a raw key of API V1. Readers of
+/// locks and write records skip such an entry, whatever its value.
+///
+/// A raw put can write no other key to the column families `lock` and `write`. So any other entry
+/// there that does not parse is corrupt.
+#[must_use]
+pub fn is_raw_key(cf: Cf, stored_key: &[u8]) -> bool {
+    match cf {
+        // A key that begins with an encoded key lies among the versions of that key, whatever its
+        // length. A reader would take it for their end.
+        Cf::Write => codec::bytes::encoded_prefix_len(stored_key).is_err(),
+        Cf::Default | Cf::Lock | Cf::Raft => user_key_in(cf, stored_key).is_none(),
+    }
+}
+
 /// The entries of a snapshot that belong to transactions. Keys may be asked for in any order, and
 /// cost least in ascending order.
 pub struct TxnEntries<'s, S: Snapshot> {

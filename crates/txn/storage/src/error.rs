@@ -175,8 +175,9 @@ impl Error {
     }
 }
 
-/// In API V1, clients may put raw values into the lock CF. A value that is not a lock fails every
-/// lock scan that reaches it, and thereby blocks GC, until it is deleted.
+/// Under API V1, TiKV and release 0.1.4 accept a raw put into the lock CF even if its key is an
+/// encoded one. No reader can tell that value from a corrupt lock. So it fails every lock scan that
+/// reaches it, and thereby blocks GC, until it is deleted.
 fn log_invalid_lock(command: &'static str, cf: engine_traits::Cf, key: &[u8]) {
     tracing::error!(
         command,

@@ -8,7 +8,7 @@ use kvproto::pdpb::{
     AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader,
     UpdateServiceGCSafePointRequest,
 };
-use test_cluster::{TikvServer, Wait, allocated_bytes, pd_api, poll_until, request};
+use test_cluster::{TikvServer, Wait, allocated_bytes, poll_until, request};
 use test_tools::requests;
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
@@ -232,29 +232,29 @@ async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
 }
 
 #[tokio::test]
-async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
+async fn raw_keys_in_the_lock_and_write_cfs_neither_block_gc_nor_are_collected() {
+    const KEY: &str = "a raw key";
+
     let mut server = start_one_region(CONFIG).await;
-    let pd = server.pd_address();
-    let raw = clients::raw(&server).await.with_cf(ColumnFamily::Lock);
-    raw.put("no lock".to_owned(), "v".to_owned()).await.unwrap();
+    let raw = clients::raw(&server).await;
+    let raw_clients = [ColumnFamily::Lock, ColumnFamily::Write].map(|cf| raw.with_cf(cf));
+    for client in &raw_clients {
+        client.put(KEY.to_owned(), "v".to_owned()).await.unwrap();
+    }
+
+    let transactions = clients::transactional(&server).await;
+    write(&transactions, &[("k", "old")]).await;
+    write(&transactions, &[("k", "new")]).await;
+
+    let wire = Wire::connect(&server).await;
     let mut wait = Wait::up_to(TIMEOUT);
-    let says = |word: &str| {
-        server.log().lines().any(|line| {
-            line.contains("invalid lock in the lock column family") && line.contains(word)
-        })
-    };
-    while !(says("[key=\"no lock\"]") && says("a raw delete")) {
+    while stored(&wire, "k").await.0 > 1 {
         wait.pause(server.log_tail()).await;
     }
-    let safe_point = async || {
-        let reply = pd_api::get(pd, "gc/safepoint").await.unwrap();
-        reply["gc_safe_point"].as_u64().unwrap()
-    };
-    assert_eq!(safe_point().await, 0);
-    raw.delete("no lock".to_owned()).await.unwrap();
-    while safe_point().await == 0 {
-        wait.pause(server.log_tail()).await;
+
+    for client in &raw_clients {
+        let value = client.get(KEY.to_owned()).await.unwrap();
+        assert_eq!(value, Some(b"v".to_vec()));
     }
-    // Errors in the log are expected here.
-    server.kill().unwrap();
+    server.stop().await.unwrap();
 }

@@ -50,8 +50,9 @@ fn collect<I: EngineIterator>(
 ) -> Result<ChangedKeys> {
     let mut changed = ChangedKeys::default();
     let mut behind = Vec::new();
-    let mut valid = cursor.seek_to_first()?;
-    while valid {
+
+    cursor.seek_to_first()?;
+    while cursor.skip_raw_keys(Cf::Write)? {
         behind.clear();
         behind.extend_from_slice(cursor.version()?.0);
         if passed == 0 || changed.keys.len() == limit {
@@ -65,7 +66,7 @@ fn collect<I: EngineIterator>(
             changed.keys.push((key, newest));
         }
         append_after_versions(&mut behind);
-        valid = cursor.near_seek(&behind)?;
+        cursor.near_seek(&behind)?;
     }
     Ok(changed)
 }

@@ -104,8 +104,9 @@ fn collect<I: engine_traits::EngineIterator>(
     let mut passed = 0;
     let mut scanned = ScannedLocks::default();
     let mut bytes = 0;
-    let mut valid = cursor.seek_to_first()?;
-    while valid {
+
+    cursor.seek_to_first()?;
+    while cursor.skip_raw_keys(Cf::Lock)? {
         let key = Key::from_encoded_slice(cursor.key());
         if passed == PASSED_MAX || remaining == 0 || bytes >= BYTES_MAX {
             scanned.next = Some(key);
@@ -146,7 +147,7 @@ fn collect<I: engine_traits::EngineIterator>(
         if scanned.locks.len() > found {
             bytes += cursor.key().len() + cursor.value().len();
         }
-        valid = cursor.next()?;
+        cursor.next()?;
     }
     Ok(scanned)
 }

@@ -42,6 +42,8 @@ enum End {
 }
 
 /// Lends the next keys for as long as they have no lock. This is the hot loop of large scans.
+///
+/// It also stops at a key that does not decode, such as a raw key of API V1.
 pub(super) fn lend_unlocked<S: Snapshot, B>(
     cursors: &mut Cursors<S>,
     keys: &mut usize,
@@ -53,11 +55,17 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
     }
 
     while cursors.write.valid() && *keys > 0 {
-        let (key, oldest_commit_ts) = cursors.write.version()?;
+        let Ok((key, oldest_commit_ts)) = cursors.write.version() else {
+            break;
+        };
         let next_lock = cursors.lock.as_ref().filter(|lock| lock.valid());
         if next_lock.map(Cursor::key).is_some_and(|lock| lock >= key) {
             break;
         }
+        if decode(key, &mut cursors.raw_key).is_err() {
+            break;
+        }
+
         key.clone_into(&mut cursors.user_key);
         *keys -= 1;
 
@@ -91,7 +99,7 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Lends the current key with the value of `put`.
+/// Lends the current key, which [`Cursors::raw_key`] holds already, with the value of `put`.
 #[inline]
 fn lend_put<S: Snapshot, B>(
     cursors: &mut Cursors<S>,
@@ -115,7 +123,7 @@ fn lend_put<S: Snapshot, B>(
 
     cursors.statistics.processed_size += (cursors.user_key.len() + value.len()) as u64;
     Ok(visit(Row {
-        key: decode(&cursors.user_key, &mut cursors.raw_key)?,
+        key: &cursors.raw_key,
         value,
         commit_ts: Some(put.commit_ts),
     }))

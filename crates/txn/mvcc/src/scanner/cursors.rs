@@ -12,7 +12,7 @@ use super::ranges::ScanRange;
 use super::skipping::{SkippingIterator, Span};
 use super::{Direction, Row};
 use crate::cursor::Cursor;
-use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
+use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry, user_key_in};
 
 /// The steps towards the next of several ranges that take about as long as a seek.
 const STEPS_TO_NEAR_RANGE: u64 = 16;
@@ -143,16 +143,17 @@ impl<S: Snapshot> Cursors<S> {
         }
 
         let tombstones_before = S::thread_read_counts().tombstones_skipped;
-        let first_key = match seek_to_start(&mut self.write, direction)? {
-            true => Some(self.write.version()?.0),
-            false => None,
-        };
-
+        let has_entry = seek_to_start(&mut self.write, direction)?;
         let tombstones = S::thread_read_counts()
             .tombstones_skipped
             .saturating_sub(tombstones_before);
-        self.deleted_run
-            .report_start(&self.snapshot, first_key, tombstones);
+
+        // An empty span has whole user keys, so a raw key cannot be its bound.
+        let first_key = user_key_in(Cf::Write, self.write.key());
+        if first_key.is_some() || !has_entry {
+            self.deleted_run
+                .report_start(&self.snapshot, first_key, tombstones);
+        }
 
         self.started = true;
         Ok(())
@@ -203,7 +204,23 @@ impl<S: Snapshot> Cursors<S> {
         codec::number::encode_u64_desc(&mut self.seek_key, ts.into_inner());
     }
 
-    /// Makes the next user key in `direction` the current one.
+    /// Moves one cursor past a raw pair of API V1. Returns `false` if neither is on one.
+    pub(super) fn skip_raw_key(&mut self, direction: Direction) -> Result<bool> {
+        if let Some(lock) = &mut self.lock
+            && lock.is_on_raw_key(Cf::Lock)
+        {
+            step(lock, direction)?;
+            return Ok(true);
+        }
+
+        if self.write.is_on_raw_key(Cf::Write) {
+            step(&mut self.write, direction)?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Makes the next user key in `direction` the current one. Neither cursor may be on a raw key.
     pub(super) fn take_next_key(&mut self, direction: Direction) -> Result<Option<Present>> {
         let locked = self
             .lock
@@ -323,6 +340,13 @@ fn seek_to_start(cursor: &mut Cursor<impl EngineIterator>, direction: Direction)
     match direction {
         Direction::Forward => cursor.seek_to_first(),
         Direction::Backward => cursor.seek_to_last(),
+    }
+}
+
+fn step(cursor: &mut Cursor<impl EngineIterator>, direction: Direction) -> Result<bool> {
+    match direction {
+        Direction::Forward => cursor.next(),
+        Direction::Backward => cursor.prev(),
     }
 }
 

@@ -16,6 +16,9 @@ use crate::{IsolationLevel, Result, SEEK_BOUND};
 
 /// Lends the next keys for as long as they have no lock and their newest record is a visible put.
 /// This is the hot loop of large scans.
+///
+/// It also stops at an entry that does not parse. Its caller then tells a raw pair of API V1 from a
+/// corrupt record, so this loop needs no check of its own.
 pub(super) fn lend_newest<S: Snapshot, B>(
     cursors: &mut Cursors<S>,
     keys: &mut usize,
@@ -34,14 +37,23 @@ pub(super) fn lend_newest<S: Snapshot, B>(
 
     let mut is_valid = cursor.valid();
     while is_valid && *keys > 0 {
-        let (key, commit_ts) = cursor.version()?;
+        let Ok((key, commit_ts)) = cursor.version() else {
+            break;
+        };
         if commit_ts > view.ts || end.is_some_and(|end| end <= key) {
             break;
         }
-        let write = cursor.write()?;
+
+        let Ok(write) = cursor.write() else {
+            break;
+        };
         if write.write_type != WriteType::Put || !write.is_valid_at(view.ts) {
             break;
         }
+
+        let Ok(raw_key) = decode(key, &mut cursors.raw_key) else {
+            break;
+        };
         let value = match write.short_value {
             _ if view.key_only => &[],
             Some(value) => value,
@@ -64,7 +76,7 @@ pub(super) fn lend_newest<S: Snapshot, B>(
         user_key.clear();
         user_key.extend_from_slice(key);
         let flow = visit(Row {
-            key: decode(key, &mut cursors.raw_key)?,
+            key: raw_key,
             value,
             commit_ts: Some(commit_ts),
         });

@@ -149,6 +149,13 @@ impl<S: Snapshot> Scanner<S> {
                 self.cursors.report_deleted_run();
                 return Ok(Stop::Pause);
             }
+
+            // A raw key counts too, so that a long run of them cannot keep the thread.
+            if self.cursors.skip_raw_key(self.direction)? {
+                *keys -= 1;
+                continue;
+            }
+
             let Some(present) = self.cursors.take_next_key(self.direction)? else {
                 self.cursors.report_deleted_run();
                 return Ok(Stop::End);

@@ -8,7 +8,7 @@ use api_version::KvFormat;
 use engine_traits::Cf;
 use kv::{Modify, Snapshot};
 use kvproto_core::kvrpcpb::Context;
-use mvcc::{TxnEntries, user_key_in};
+use mvcc::{TxnEntries, is_raw_key, user_key_in};
 
 use crate::range_deletion::Layout;
 use crate::txn::command::{WriteCommand, WriteContext, WriteResult};
@@ -42,7 +42,7 @@ pub(super) fn check<S: Snapshot>(
 
     // Transactions would take any value under such a key for a lock or a write record.
     let forges_entry = matches!(modify, Modify::Put(Cf::Lock | Cf::Write, ..))
-        && imitated_in_v1(cf, key.as_encoded()).is_some();
+        && !is_raw_key(cf, key.as_encoded());
 
     if forges_entry || txn_entries.has_key(cf, key)? {
         return Err(Error::InvalidRequest(format!(
