@@ -52,8 +52,12 @@ fn filter(safe_point: &SafePoint) -> CompactionFilter {
             return Verdict::Keep;
         };
         let has_own_value = write.write_type == WriteType::Put && write.short_value.is_none();
+
+        // A raw pair of API V1 may end in an old timestamp and parse as a record by chance.
+        let is_encoded = || Key::raw_from_encoded(user).is_ok();
+
         match decision.next(commit_ts, &write) {
-            VersionAction::Drop if !has_own_value && !unreadable => Verdict::Remove,
+            VersionAction::Drop if !has_own_value && !unreadable && is_encoded() => Verdict::Remove,
             VersionAction::Drop | VersionAction::Keep | VersionAction::Tombstone => Verdict::Keep,
         }
     })
@@ -154,6 +158,18 @@ mod tests {
         assert_eq!(filter(key(9).as_encoded(), b"?"), Verdict::Keep);
         assert_eq!(filter(key(8).as_encoded(), &rollback), Verdict::Keep);
         assert_eq!(filter(b"short", &rollback), Verdict::Keep);
+    }
+
+    #[test]
+    fn filter_keeps_a_raw_pair_that_looks_like_garbage() {
+        let shared = SafePoint::default();
+        shared.advance(TimeStamp::new(50));
+        let mut filter = write_filter(shared)();
+
+        let key = Key::from_encoded_slice(b"raw").append_ts(TimeStamp::new(8));
+        let rollback = Write::new(WriteType::Rollback, TimeStamp::new(1), None).to_bytes();
+
+        assert_eq!(filter(key.as_encoded(), &rollback), Verdict::Keep);
     }
 
     #[test]

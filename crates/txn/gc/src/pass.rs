@@ -348,7 +348,10 @@ impl<E: KvEngine> Pass<E> {
         let judged = judged.filter(|_| !current.unreadable);
         let Some(judged) = judged else {
             current.unreadable = true;
-            self.totals.unreadable += 1;
+
+            if self.data == Data::RawVersions || !is_raw_key_of_v1(engine_key) {
+                self.totals.unreadable += 1;
+            }
             return;
         };
         match judged.action {
@@ -550,6 +553,11 @@ fn user_of(engine_key: &[u8]) -> Option<&[u8]> {
     Key::truncate_ts_for(key).ok()
 }
 
+/// Returns whether a key of the write column family is a raw one, which is no sign of corruption.
+fn is_raw_key_of_v1(engine_key: &[u8]) -> bool {
+    keys::origin_key(engine_key).is_ok_and(|key| Key::raw_from_encoded(key).is_err())
+}
+
 /// Returns the key before all versions of an engine key, including future ones. Returns `None` if
 /// the key is not a version of an encoded key, because it might lie between the versions of one.
 fn bound_before(engine_key: &[u8]) -> Option<Vec<u8>> {
@@ -568,6 +576,22 @@ mod tests {
     fn stored(key: &[u8], ts: u64) -> Vec<u8> {
         let key = Key::from_raw(key).append_ts(TimeStamp::new(ts));
         keys::data_key(key.as_encoded())
+    }
+
+    #[test]
+    fn only_a_corrupt_record_counts_as_unreadable() {
+        let engine = MemEngine::new();
+        let mut batch = engine.write_batch();
+        batch.put(Cf::Write, &keys::data_key(b"raw"), b"?");
+        batch.put(Cf::Write, &keys::data_key(b"a longer raw key"), b"?");
+        batch.put(Cf::Write, &stored(b"corrupt", 5), b"?");
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+        let mut pass = Pass::new(engine, Data::Transactions, TimeStamp::new(10), 0);
+        assert!(pass.step(10).unwrap().is_done);
+
+        assert_eq!(pass.totals().unreadable, 1);
+        assert_eq!(pass.totals().removed, 0);
     }
 
     /// Otherwise a pass over a single range could remove a key's tombstone and leave the versions
