@@ -9,6 +9,7 @@ use concurrency_manager::CommitFloor;
 use engine_traits::Cf;
 use kv::Modify;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
+use mvcc::is_raw_key;
 use txn_types::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, TimeStamp, Write, hull};
 
@@ -58,6 +59,7 @@ fn is_backdated(
 
     Key::decode_ts_from(put.get_key()).is_ok_and(|commit_ts| {
         commit_ts <= closed_ts
+            && !is_raw_key(Cf::Write, put.get_key())
             && Write::parse(put.get_value())
                 .is_ok_and(|write| is_new_data(&write) && commit_ts <= floor_of(write.start_ts))
     })

@@ -6,6 +6,7 @@ use cluster_control::gap_records::Gap;
 use concurrency_manager::BelowSafePoint;
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
+use mvcc::is_raw_key;
 use raftkv::Unobservable;
 use txn_types::reserved::is_encoded_reserved;
 use txn_types::{KeyRange, Lock, TimeStamp, Write};
@@ -199,7 +200,8 @@ pub struct Mutation<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Returns the puts and deletes of a command, in order, except those of reserved keys.
+/// Returns the puts and deletes of a command, in order. It leaves out those of reserved keys, and
+/// those of raw keys in the column families `lock` and `write`.
 pub fn puts_and_deletes(command: &RaftCmdRequest) -> impl Iterator<Item = Mutation<'_>> {
     command.get_requests().iter().filter_map(|request| {
         let put = request.get_put();
@@ -217,6 +219,10 @@ pub fn puts_and_deletes(command: &RaftCmdRequest) -> impl Iterator<Item = Mutati
         // The default column family may have the empty name.
         let cf = Cf::DATA.into_iter().find(|cf| cf.name() == cf_name);
         let cf = cf.unwrap_or(Cf::Default);
+        if cf != Cf::Default && is_raw_key(cf, key) {
+            return None;
+        }
+
         Some(Mutation { cf, key, value })
     })
 }
@@ -238,4 +244,34 @@ pub(crate) fn deletes_locks_in(command: &RaftCmdRequest, range: &KeyRange) -> bo
         let deleted = KeyRange::new(deletion.get_start_key(), deletion.get_end_key());
         deleted.intersection(range).is_some()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use txn_types::Key;
+
+    use super::*;
+
+    #[test]
+    fn raw_keys_among_locks_and_write_records_are_no_mutations() {
+        let locked_key = Key::from_raw(b"k").into_encoded();
+        let version = Key::from_raw(b"k").append_ts(5.into()).into_encoded();
+
+        let mut command = RaftCmdRequest::default();
+        for (cf, key) in [
+            (Cf::Lock, b"raw".to_vec()),
+            (Cf::Lock, locked_key.clone()),
+            (Cf::Write, b"a longer raw key".to_vec()),
+            (Cf::Write, version.clone()),
+        ] {
+            let mut request = kvproto::raft_cmdpb::Request::default();
+            request.set_cmd_type(CmdType::Put);
+            request.mut_put().set_cf(cf.name().to_owned());
+            request.mut_put().set_key(key);
+            command.mut_requests().push(request);
+        }
+
+        let keys = Vec::from_iter(puts_and_deletes(&command).map(|mutation| mutation.key.to_vec()));
+        assert_eq!(keys, [locked_key, version]);
+    }
 }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use engine_traits::{Cf, EngineRange, NewerEntries, ReadOptions, Snapshot};
-use mvcc::POINTER_DISTANCE_MIN;
+use mvcc::{POINTER_DISTANCE_MIN, is_raw_key};
 use txn_types::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, LastChange, LockType, TimeStamp, Write, WriteType};
 
@@ -189,6 +189,7 @@ impl<S: Snapshot> IncrementalScan<S> {
             let key = keys::origin_key(data_key).map_err(End::unreadable)?;
             let scanned = match cf {
                 _ if is_encoded_reserved(key) => None,
+                Cf::Lock | Cf::Write if is_raw_key(*cf, key) => None,
                 Cf::Lock => scanned_lock(&self.snapshot, key, value)?,
                 Cf::Write => scanned_commit(&self.snapshot, key, value, &mut self.versions)?,
                 _ => scanned_raw(key, value, &mut self.versions)?,
@@ -212,8 +213,12 @@ pub(crate) fn first_lock_of(
     let mut entries = entries.map_err(End::unreadable)?;
 
     while let Some((data_key, value)) = entries.next_entry().map_err(End::unreadable)? {
+        let key = keys::origin_key(data_key).map_err(End::unreadable)?;
+        if is_raw_key(Cf::Lock, key) {
+            continue;
+        }
+
         if writing_lock(value)?.is_some_and(|lock| lock.ts == start_ts) {
-            let key = keys::origin_key(data_key).map_err(End::unreadable)?;
             return Ok(Some(key.to_vec()));
         }
     }
@@ -362,6 +367,37 @@ mod tests {
             .into_iter()
             .filter_map(commit_ts_of)
             .collect()
+    }
+
+    #[test]
+    fn scan_skips_raw_keys_among_locks_and_write_records() {
+        let put = Write::new(WriteType::Put, 1.into(), Some(b"v".to_vec())).to_bytes();
+        let version = Key::from_raw(b"k").append_ts(10.into());
+
+        let engine = MemEngine::new();
+        let mut batch = engine.write_batch();
+        batch.put(Cf::Lock, &keys::data_key(b"a"), b"raw");
+        batch.put(Cf::Write, &keys::data_key(b"a"), b"raw");
+        batch.put(Cf::Write, &keys::data_key(b"a longer raw key"), &put);
+        batch.put(Cf::Write, &keys::data_key(version.as_encoded()), &put);
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+        let range = KeyRange::default();
+        let request = Request {
+            region_id: 1,
+            version: 1,
+            range: range.clone(),
+            checkpoint: TimeStamp::zero(),
+            until: TimeStamp::max(),
+            kinds: KeyKinds::Transactional,
+        };
+        let mut scan = IncrementalScan::of_request(engine.snapshot(), Some(&range), &request);
+
+        let chunk = scan.next_chunk().unwrap();
+        assert!(matches!(chunk[..], [Scanned::Commit { .. }]), "{chunk:?}");
+
+        let first_lock = first_lock_of(&engine.snapshot(), &range, 1.into());
+        assert_eq!(first_lock, Ok(None));
     }
 
     #[test]

@@ -79,6 +79,12 @@ impl<S: Snapshot> Duplicates<S> {
     pub(crate) fn next_batch(&mut self) -> Result<Vec<KvPair>> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         while self.records.valid() && pairs.len() < BATCH_PAIRS && bytes < BATCH_BYTES {
+            // A raw key of API V1 does not begin with an encoded key.
+            if Key::raw_from_encoded(self.records.key()).is_err() {
+                self.records.next()?;
+                continue;
+            }
+
             let (key, records) = self.next_key()?;
             let puts = duplicate_puts(records, self.min_commit_ts)?;
             for (commit_ts, put) in puts.into_iter().skip(self.key_only.into()) {

@@ -10,7 +10,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher as _};
 
-use codec::bytes::decode_compact_bytes;
+use codec::bytes::{decode_compact_bytes, encoded_prefix_len};
 use codec::number::decode_var_u64;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use kv::in_memory_locks::RegionStamp;
@@ -104,11 +104,17 @@ fn hash(key: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Returns the `start_ts` of an encoded `Put` or `Delete` lock.
-fn start_ts(lock: &[u8]) -> Option<u64> {
+/// Returns the `start_ts` of an entry of the lock column family, if it is a `Put` or `Delete` lock.
+fn start_ts(key: &[u8], lock: &[u8]) -> Option<u64> {
     let (b'P' | b'D', mut rest) = lock.split_first()? else {
         return None;
     };
+
+    // A raw value of API V1 may parse as a lock, which no transaction would ever release.
+    if encoded_prefix_len(key).ok()? != key.len() {
+        return None;
+    }
+
     decode_compact_bytes(&mut rest).ok()?;
     decode_var_u64(&mut rest).ok()
 }
@@ -120,12 +126,11 @@ fn scan(engine: &impl KvEngine, region: &Region) -> engine_traits::Result<Locks>
     let (mut entries, mut locks) = (engine.iter(Cf::Lock, within)?, Locks::default());
     let mut more = entries.seek_to_first()?;
     while more {
-        if let Some(start_ts) = start_ts(entries.value()) {
+        let key = keys::origin_key(entries.key()).unwrap_or_default();
+
+        if let Some(start_ts) = start_ts(key, entries.value()) {
             locks.record_min_commit_ts(entries.value());
-            locks.insert(
-                hash(keys::origin_key(entries.key()).unwrap_or_default()),
-                start_ts,
-            );
+            locks.insert(hash(key), start_ts);
         }
         more = entries.next()?;
     }
@@ -211,10 +216,10 @@ impl LockTrackers {
         };
         for request in requests {
             let (key, start_ts) = match request.get_cmd_type() {
-                CmdType::Put => (
-                    request.get_put().get_key(),
-                    start_ts(request.get_put().get_value()),
-                ),
+                CmdType::Put => {
+                    let put = request.get_put();
+                    (put.get_key(), start_ts(put.get_key(), put.get_value()))
+                }
                 CmdType::Delete => (request.get_delete().get_key(), None),
                 _ => return drop(part.remove(&region_id)),
             };
@@ -238,13 +243,19 @@ impl LockTrackers {
 
 #[cfg(test)]
 mod tests {
-    use txn_types::{Lock, LockType};
+    use txn_types::{Key, Lock, LockType};
 
     use super::*;
 
     #[test]
     fn only_locks_that_write_count() {
-        let of = |kind| start_ts(&Lock::new(kind, b"primary".to_vec(), 77.into(), 1).to_bytes());
+        let key = Key::from_raw(b"k").into_encoded();
+        let of = |kind| {
+            start_ts(
+                &key,
+                &Lock::new(kind, b"primary".to_vec(), 77.into(), 1).to_bytes(),
+            )
+        };
         let kinds = [
             LockType::Put,
             LockType::Delete,
@@ -252,7 +263,14 @@ mod tests {
             LockType::Pessimistic,
         ];
         assert_eq!(kinds.map(of), [Some(77), Some(77), None, None]);
-        assert_eq!(start_ts(b"P"), None);
+        assert_eq!(start_ts(&key, b"P"), None);
+    }
+
+    #[test]
+    fn raw_pair_is_no_lock_whatever_its_value() {
+        let lock = Lock::new(LockType::Put, b"primary".to_vec(), 77.into(), 1);
+
+        assert_eq!(start_ts(b"a raw key", &lock.to_bytes()), None);
     }
 
     #[test]
