@@ -21,7 +21,7 @@ use crate::digest::{Copied, TxnDigest};
 use crate::error::{Error, Result};
 use crate::output::{Output, Responses};
 use crate::part::Part;
-use crate::scan::{DEFAULT_RAW_PREFIX, Entries as _, RawScan, Scan, TxnScan, bound};
+use crate::scan::{DEFAULT_RAW_PREFIX, Entries as _, RawKeys, RawScan, Scan, TxnScan, bound};
 use crate::service::BackupParts;
 
 /// BR sets no GC barrier for `backup txn`, so the store holds one until this long after a request.
@@ -64,10 +64,16 @@ fn scan_of(request: &BackupRequest, from: ApiVersion, now_secs: u64) -> Result<S
             return Err(Error::failed("end_version must be above start_version"));
         }
         let resolved = TsSet::from_u64s(request.get_context().get_resolved_locks());
+        let raw_keys = match DigestRequest::of(request) {
+            Some(digests) if digests.rejects_raw_keys => RawKeys::Rejected,
+            _ => RawKeys::Skipped,
+        };
+
         return Ok(Scan::Txn(TxnScan {
             start_ts: start_ts.into(),
             end_ts: end_ts.into(),
             resolved,
+            raw_keys,
         }));
     }
     let cf = match request.get_cf() {

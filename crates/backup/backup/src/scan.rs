@@ -7,7 +7,7 @@ use cluster_control::{Contents, DigestRequest};
 use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
 use mvcc::{
-    IsolationLevel, POINTER_DISTANCE_MIN, ReplicaRead, TxnEntries, check_lock_conflict, user_key_in,
+    IsolationLevel, POINTER_DISTANCE_MIN, ReplicaRead, TxnEntries, check_lock_conflict, is_raw_key,
 };
 use txn_types::reserved::is_encoded_reserved;
 use txn_types::{
@@ -52,6 +52,15 @@ pub(crate) struct TxnScan {
     pub(crate) end_ts: TimeStamp,
     /// The transactions whose locks do not block the scan.
     pub(crate) resolved: TsSet,
+    pub(crate) raw_keys: RawKeys,
+}
+
+/// What a transactional scan does at a raw key of API V1 among the locks or the write records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RawKeys {
+    Skipped,
+    /// The backup is meant to have all raw keys, and would silently lack this one.
+    Rejected,
 }
 
 pub(crate) struct RawScan {
@@ -131,12 +140,25 @@ impl TxnScan {
         )?)
     }
 
+    /// Moves past raw keys. Returns whether `entries` is on a lock or a write record then.
+    fn skip_raw_keys(&self, cf: Cf, entries: &mut impl EngineIterator) -> Result<bool> {
+        while entries.valid() && is_raw_key(cf, entries.key()) {
+            if self.raw_keys == RawKeys::Rejected {
+                return Err(Error::Failed(format!(
+                    "the column family {cf} has raw keys, which no backup can hold; move them to \
+                     the default column family, or leave them out with one backup of only \
+                     transactional keys and one of only raw keys"
+                )));
+            }
+            entries.next()?;
+        }
+        Ok(entries.valid())
+    }
+
     /// Fails if a transaction may still commit in the range, at or below `end_ts`.
     pub(crate) fn check_locks(&self, snapshot: &impl Snapshot, range: &KeyRange) -> Result<()> {
         let mut locks = iter_of(snapshot, Cf::Lock, range)?;
-        while locks.valid() {
-            user_key_of(Cf::Lock, locks.key())?;
-
+        while self.skip_raw_keys(Cf::Lock, &mut locks)? {
             if let LockValue::Exclusive(lock) = LockValue::parse(locks.value())? {
                 self.check_lock(&Key::from_encoded_slice(locks.key()), &lock)?;
             }
@@ -155,8 +177,8 @@ impl TxnScan {
     ) -> Result<Option<Vec<u8>>> {
         let mut records = iter_of(snapshot, Cf::Write, range)?;
         let (mut values, mut key) = (iter_of(snapshot, Cf::Default, range)?, Vec::new());
-        while records.valid() {
-            user_key_of(Cf::Write, records.key())?.clone_into(&mut key);
+        while self.skip_raw_keys(Cf::Write, &mut records)? {
+            Key::truncate_ts_for(records.key())?.clone_into(&mut key);
             if part.is_full() {
                 return Ok(Some(key));
             }
@@ -358,16 +380,6 @@ impl RawScan {
     }
 }
 
-/// Returns the encoded user key of a lock or a write record. Fails for a raw key of API V1.
-fn user_key_of(cf: Cf, stored_key: &[u8]) -> Result<&[u8]> {
-    user_key_in(cf, stored_key).ok_or_else(|| {
-        Error::Failed(format!(
-            "the column family {cf} has raw keys, which no backup can hold; a backup of only raw \
-             keys takes those of the default column family"
-        ))
-    })
-}
-
 /// Returns the encoded user key of a stored key that has the form of a version.
 fn encoded_key_in(stored_key: &[u8]) -> Option<&[u8]> {
     let key = Key::truncate_ts_for(stored_key).ok()?;
@@ -455,7 +467,34 @@ mod tests {
             start_ts,
             end_ts,
             resolved: TsSet::from_u64s(&[]),
+            raw_keys: RawKeys::Skipped,
         }
+    }
+
+    #[test]
+    fn raw_keys_among_locks_and_records_fail_only_a_backup_of_both_kinds() {
+        let record = Write::new(WriteType::Put, 5.into(), Some(b"v".to_vec())).to_bytes();
+        let raw_key = Key::from_encoded_slice;
+        let snapshot = snapshot(vec![
+            (Cf::Lock, raw_key(b"a"), b"raw".to_vec()),
+            (Cf::Write, raw_key(b"a"), b"raw".to_vec()),
+            (Cf::Write, Key::from_raw(b"k").append_ts(6.into()), record),
+            (Cf::Write, raw_key(b"the last raw key"), b"raw".to_vec()),
+        ]);
+        let range = KeyRange::default();
+
+        let only_txn = txn_scan(0, 10);
+        only_txn.check_locks(&snapshot, &range).unwrap();
+        assert_eq!(scan_all(&Scan::Txn(only_txn), &snapshot).pairs, ["k:1"]);
+
+        let both_kinds = TxnScan {
+            raw_keys: RawKeys::Rejected,
+            ..txn_scan(0, 10)
+        };
+        let mut part = Listed::default();
+        let filled = both_kinds.fill(&snapshot, &range, &mut part, &mut |_, _| Ok(()));
+        assert!(filled.is_err());
+        assert!(both_kinds.check_locks(&snapshot, &range).is_err());
     }
 
     #[test_case(0, 15, "a:0 b:256 c:255 d:1 e:2 f:1")]

@@ -134,6 +134,10 @@ pub struct DigestRequest {
     /// Under API V1, long transactional values lie among the raw keys. This leaves them out of the
     /// digests and the files of a raw backup.
     pub skips_txn_values: bool,
+    /// Under API V1, raw keys may lie among the locks and write records, where no backup can hold
+    /// them. This fails the transactional part of a backup that is meant to have all raw keys too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rejects_raw_keys: bool,
 }
 
 impl DigestRequest {

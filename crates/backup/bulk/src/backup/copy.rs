@@ -78,9 +78,11 @@ impl Backup<'_> {
     }
 
     fn scan(&self, keys: Keys, section: &Section, copy: CopyMode) -> Scan<'_> {
+        let has_raw_section = self.manifest.section(KeyKind::Raw).is_some();
         let digests = Some(DigestRequest {
             origin_secs: section.origin_secs,
             skips_txn_values: section.skips_txn_values,
+            rejects_raw_keys: section.kind == KeyKind::Txn && has_raw_section,
             ..DigestRequest::default()
         });
 

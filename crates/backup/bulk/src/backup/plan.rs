@@ -58,14 +58,12 @@ fn kinds_for(
         return Ok(vec![options.kind.unwrap_or(KeyKind::Raw)]);
     }
 
-    // Only under API V1 can raw keys be in the column families of transactions. A role on a prefix
-    // may not read those, and a backup of transactional keys fails anyway when it meets a raw one.
-    let is_txn_range = options.kind == Some(KeyKind::Txn) && options.range != KeyRange::default();
-
-    let may_have_raw_keys_there = cluster.api_version == ApiVersion::V1 && !is_txn_range;
+    // Only under API V1 can raw keys be in the column families of transactions.
+    let wants_raw_keys = options.kind != Some(KeyKind::Txn);
+    let may_have_raw_keys_there = cluster.api_version == ApiVersion::V1 && wants_raw_keys;
 
     // A raw scan passes over the entries of transactions, so it would read all that follow.
-    let mut has_txn_keys = may_have_raw_keys_there && begins_with_txn_key(session, &options.range);
+    let mut has_txn_keys = may_have_raw_keys_there && finds_txn_key(session, &options.range);
 
     if may_have_raw_keys_there && !has_txn_keys {
         for (cf, name) in [(ColumnFamily::Write, "write"), (ColumnFamily::Lock, "lock")] {
@@ -82,7 +80,9 @@ fn kinds_for(
                 }
                 Some(KeyKind::Raw) => {
                     return Err(Error::Invalid(format!(
-                        "the column family {name} has raw keys, which no backup can hold; a backup of only raw keys takes those of the default column family"
+                        "the column family {name} has raw keys, which no backup can hold; move them \
+                         to the default column family, or leave them out with one backup of only \
+                         transactional keys and one of only raw keys"
                     )));
                 }
             }
@@ -106,9 +106,9 @@ fn kinds_for(
     Ok(vec![only_kind])
 }
 
-/// Returns whether a transactional scan of a range finds a key before it meets a raw one, which
-/// fails it. A raw key further on ends a backup of transactional keys when the store meets it.
-fn begins_with_txn_key(session: &Session<'_>, range: &KeyRange) -> bool {
+/// Returns whether a transactional scan of a range finds a key. A raw key among the write records
+/// then ends a backup of both kinds only when the store meets it.
+fn finds_txn_key(session: &Session<'_>, range: &KeyRange) -> bool {
     let client = session.client().in_keyspace(None);
 
     let first = session.wait(async {

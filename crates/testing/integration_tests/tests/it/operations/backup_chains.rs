@@ -256,6 +256,11 @@ fn raw_cluster_needs_no_flag_and_what_is_left_out_is_named() {
         &format!("backup {dir}/more --raw"),
         "the raw keys in the column family write",
     );
+
+    // Beside a transactional key, only the store meets the raw one.
+    source.run("txn put a 1");
+    source.fails(&format!("backup {dir}/both"), "no backup can hold");
+    source.run(&format!("backup {dir}/txn --txn"));
 }
 
 #[test]
