@@ -12,7 +12,7 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, StoreProfile};
 use cluster_control::floors::TSO_LAG_MAX_MS;
 use cluster_control::{Floors, floors};
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, join, join_all, select};
 use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::metapb::{Region, Store};
 use pd_core::state::PdState;
@@ -20,6 +20,7 @@ use pd_core::stores::is_gone;
 use pd_core::{ID_MARGIN, Reset};
 
 pub(crate) use self::store_reports::StoreReports;
+use crate::access_control::{Servers, spread};
 use crate::recovery::record_gap;
 use crate::service::Shared;
 use crate::{PdInstance, Result};
@@ -42,7 +43,8 @@ impl PdInstance {
     }
 
     /// Continues above the floors of all stores that respond, and withholds timestamps if they are
-    /// too few. The frontend must be open, and must not serve yet.
+    /// too few. Also takes the latest access policy from them. The frontend must be open, and must
+    /// not serve yet.
     pub async fn catch_up_with_stores(&self) {
         let shared = &*self.service.shared;
         let control = shared.grpc_control.get().expect("the frontend is open");
@@ -54,7 +56,8 @@ impl PdInstance {
         let calls = stores
             .iter()
             .map(|store| floors::of_store(control, store, STORE_TIMEOUT));
-        let responses = join_all(Vec::from_iter(calls)).await;
+        let floor_calls = join_all(Vec::from_iter(calls));
+        let (responses, ()) = join(floor_calls, catch_up_on_access_policy(shared)).await;
 
         let pauses = shared.oracle.pauses();
         let has_forgotten = responses
@@ -107,6 +110,15 @@ impl PdInstance {
             on_reported();
         };
         drop(self.service.shared.runtime.spawner.spawn(waiting));
+    }
+}
+
+/// An old copy has an old policy, which may grant roles that have been revoked since.
+async fn catch_up_on_access_policy(shared: &Shared) {
+    if shared.security.is_enabled()
+        && let Err(error) = spread(shared, Servers::All).await
+    {
+        tracing::warn!(%error, "failed to ask the stores for their access policy");
     }
 }
 

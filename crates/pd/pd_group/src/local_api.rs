@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use access::FIRST_ADMIN;
+use axum::Router;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Router};
 use cluster_control::Floors;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
@@ -44,11 +45,20 @@ pub(crate) fn routes<E: KvEngine>(roster: &Arc<Roster<E>>) -> Router {
         respond(force_new_cluster(&roster, &body).await)
     };
 
+    let init =
+        |State(roster): State<Arc<Roster<E>>>| async move { respond(allow_founding(&roster)) };
+
+    // The layer covers the routes above it. The state of a new server shows nothing of a cluster
+    // but its members, which every certificate may see.
     Router::new()
-        .route("/pd/api/v1/admin/init", post(init::<E>))
-        .route("/pd/api/v1/member/self", get(show))
+        .route("/pd/api/v1/admin/init", post(init))
         .route("/pd/api/v1/admin/unsafe/force-new-cluster", post(force))
         .merge(transfer_api::routes())
+        .route_layer(from_fn_with_state(
+            Arc::clone(roster),
+            guard_new_server::<E>,
+        ))
+        .route("/pd/api/v1/member/self", get(show))
         .with_state(Arc::clone(roster))
 }
 
@@ -112,25 +122,31 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
     }))
 }
 
-/// Handles `tikv-ctl init`. The request has a caller only with TLS.
-async fn init<E: KvEngine>(
+/// Limits a new server to the admin of a new cluster. Such a server has no policy yet, so the gate
+/// has admitted every certificate.
+async fn guard_new_server<E: KvEngine>(
     State(roster): State<Arc<Roster<E>>>,
-    caller: Option<Extension<Caller>>,
+    request: Request,
+    next: Next,
 ) -> Response {
-    // An empty server has no policy yet, so the gate has admitted every certificate.
-    if let Some(Extension(caller)) = caller
-        && roster.identity.cluster_id == 0
-        && !is_first_admin(&caller)
+    let has_new_store = roster.local.is_embedded() && roster.local.store_id().is_none();
+    let is_new = roster.identity.cluster_id == 0 || has_new_store;
+
+    // The request has a caller only with TLS.
+    if let Some(caller) = request.extensions().get::<Caller>()
+        && is_new
+        && !caller.is_enforced()
+        && !is_first_admin(caller)
     {
         let reason = format!(
-            "{REJECTION_WORDS} {:?}: a new cluster enforces roles, so init needs a certificate \
-             named {FIRST_ADMIN}, or that of a node",
+            "{REJECTION_WORDS} {:?}: this server has no access policy yet, so the request needs a \
+             certificate named {FIRST_ADMIN}, or that of a node",
             caller.name()
         );
         return (StatusCode::FORBIDDEN, axum::Json(reason)).into_response();
     }
 
-    respond(allow_founding(&roster))
+    next.run(request).await
 }
 
 /// Returns whether `caller` may administer a new cluster.
@@ -138,6 +154,7 @@ fn is_first_admin(caller: &Caller) -> bool {
     caller.rights().is_node() || caller.names().iter().any(|name| name == FIRST_ADMIN)
 }
 
+/// Handles `tikv-ctl init`.
 fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
     let cluster_id = roster.identity.cluster_id;
     if cluster_id != 0 {

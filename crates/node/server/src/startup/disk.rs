@@ -80,6 +80,9 @@ pub(super) async fn open_kv_engine(startup: &Startup<'_>) -> Result<RocksEngine>
     });
 
     load_identity(&node.cluster_file, &engine)?;
+    let is_new = node.cluster_file.identity().is_none();
+    state.lacks_policy.store(is_new, Ordering::Relaxed);
+
     state.engine.store(true, Ordering::Relaxed);
     Ok(engine)
 }

@@ -2,6 +2,7 @@
 //! informed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_control::GrpcControl;
@@ -152,5 +153,8 @@ async fn catch_up_on_access_policy(startup: &Startup<'_>, pd: &RpcClient) -> Res
     let control = GrpcControl::new(pd.cluster_id(), node.security.clone(), &env);
 
     let attempt = || access_control::catch_up(&gate, pd, &control, &node.runtime);
-    retry_until_pd_has_timestamps(node, pd, attempt).await
+    retry_until_pd_has_timestamps(node, pd, attempt).await?;
+
+    startup.state.lacks_policy.store(false, Ordering::Relaxed);
+    Ok(())
 }

@@ -40,6 +40,8 @@ pub(crate) struct NodeState {
     pub(crate) encryption: OnceLock<Arc<DataEncryption>>,
     /// Set when a replicated store starts to serve. Its gRPC server owns the listener.
     pub(crate) links: OnceLock<Weak<LinkListener>>,
+    /// The store is new, and has not got the access policy of its cluster yet.
+    pub(crate) lacks_policy: AtomicBool,
     /// The engine is open.
     pub(crate) engine: AtomicBool,
     /// PD is connected.
@@ -61,6 +63,8 @@ impl NodeState {
             background_limits: OnceLock::new(),
             encryption: OnceLock::new(),
             links: OnceLock::new(),
+            // The status server starts before the engine tells whether the store has an identity.
+            lacks_policy: AtomicBool::new(!node.data_dir.kv().join("CURRENT").exists()),
             engine: AtomicBool::default(),
             pd: AtomicBool::default(),
             serving: AtomicBool::default(),

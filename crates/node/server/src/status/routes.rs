@@ -150,9 +150,11 @@ fn authorize(
 
     let method = request.method().as_str();
 
-    // A store gets the policy of its cluster before it serves.
-    let may_lack_policy = !node.serving.load(Ordering::Relaxed) && !caller.is_enforced();
-    if may_lack_policy && rule.need(method) == Need::ADMIN && !caller.rights().is_node() {
+    // A store gets the policy of its cluster before it serves. Until then a new store has none, and
+    // any other may have missed the switch to `enforce`.
+    let is_unchecked = !node.serving.load(Ordering::Relaxed) && !caller.is_enforced();
+    let needs_node = node.lacks_policy.load(Ordering::Relaxed) || rule.need(method) == Need::ADMIN;
+    if is_unchecked && needs_node && !caller.rights().is_node() {
         return Err(format!(
             "{path} requires the certificate of a node while this server starts or stops"
         ));

@@ -294,6 +294,16 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
     fs::rename(old_copy, pd.data_dir()).unwrap();
     assert!(is_read_denied(&site, 0, "guest"));
 
+    // PD asks the running store before it serves.
+    let second_copy = site.dir.path().join("second-copy");
+    copy_directory(&pd.data_dir(), &second_copy);
+    pd.restart().await.unwrap();
+    site.fails("guest", "access list", DENIED);
+
+    pd.kill().unwrap();
+    fs::remove_dir_all(pd.data_dir()).unwrap();
+    fs::rename(second_copy, pd.data_dir()).unwrap();
+
     // A change of the old policy would get the latest revision.
     site.servers[0].kill().unwrap();
     pd.restart().await.unwrap();
@@ -342,7 +352,7 @@ async fn raft_stream_of_a_client_ends_with_enforce() {
 }
 
 #[tokio::test]
-async fn server_without_a_policy_takes_settings_only_from_a_node() {
+async fn server_without_a_policy_shows_and_changes_settings_only_for_a_node() {
     let site = Site::new();
     let home = site.dir.path();
     let status = free_address();
@@ -377,5 +387,41 @@ async fn server_without_a_policy_takes_settings_only_from_a_node() {
 
         let is_saved = fs::read_to_string(&config).unwrap().contains("warn");
         assert_eq!(is_saved, expected == 200, "{name}");
+
+        let shown = trust.get(status, "/config").await.unwrap();
+        assert_eq!(shown.status, expected, "{name}: {}", shown.body);
+    }
+}
+
+#[tokio::test]
+async fn empty_pd_is_forced_into_a_cluster_only_by_an_admin() {
+    let site = Site::new();
+    let home = site.dir.path();
+    let address = free_address();
+    let [ca, cert, key] = site.files("node");
+
+    let arguments = [
+        "--wait-for-init".to_owned(),
+        format!("--client-urls=https://{address}"),
+        format!("--peer-urls=https://{}", free_address()),
+        format!("--data-dir={}", home.join("data").display()),
+        format!("--cacert={}", ca.display()),
+        format!("--cert={}", cert.display()),
+        format!("--key={}", key.display()),
+    ];
+    let program = binaries::pd_server().unwrap();
+    let _server = Process::spawn("pd-server", &program, &arguments, &home.join("log")).unwrap();
+    eventually("the client port", || {
+        std::net::TcpStream::connect(address).is_ok()
+    })
+    .await;
+
+    // The body is incomplete, so a request that is admitted changes nothing either.
+    let path = "/pd/api/v1/admin/unsafe/force-new-cluster";
+    for (name, expected) in [("guest", 403), ("admin", 400), ("node", 400)] {
+        let trust = site.trust(name);
+
+        let response = trust.request(address, "POST", path, b"{}").await.unwrap();
+        assert_eq!(response.status, expected, "{name}: {}", response.body);
     }
 }
