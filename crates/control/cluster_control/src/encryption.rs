@@ -6,7 +6,8 @@
 //! rule survives its failover, and returns with the stores after its recovery.
 //!
 //! Only a server that would get its first data is rejected. One that already has plain replicas
-//! keeps serving, which lets a rolling restart turn encryption on without an outage.
+//! keeps serving them, which lets a rolling restart turn encryption on without an outage. The
+//! scheduler gives it no new ones.
 
 use kvproto::brpb::CipherInfo;
 use kvproto::encryptionpb::EncryptionMethod;
@@ -73,6 +74,11 @@ fn is_encrypted(store: &Store) -> bool {
     Protection::of_store(store) == Some(Protection::Encrypted)
 }
 
+/// Returns whether one of the `registered` stores encrypts, and can still run.
+pub fn is_cluster_encrypted<'a>(registered: impl IntoIterator<Item = &'a Store>) -> bool {
+    remaining(registered).any(is_encrypted)
+}
+
 /// Returns why `store` must not get its first replica beside the `registered` stores, if it must
 /// not.
 pub fn rejection_of_new_store<'a>(
@@ -127,10 +133,9 @@ pub fn rejection_of_new_member(
     stores: &[Store],
 ) -> Option<String> {
     let is_plain = Protection::of(request) == Some(Protection::Plain);
-    let is_cluster_encrypted =
-        of_leader == Some(Protection::Encrypted) || remaining(stores).any(is_encrypted);
+    let needs_encryption = of_leader == Some(Protection::Encrypted) || is_cluster_encrypted(stores);
 
-    (is_plain && is_cluster_encrypted).then(|| {
+    (is_plain && needs_encryption).then(|| {
         format!(
             "the cluster is encrypted, and this member would store user keys in plain text: {REMEDY}"
         )

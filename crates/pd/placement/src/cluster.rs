@@ -146,6 +146,9 @@ pub struct Store {
     /// Whether the store may have leaders. If not, its leaders are evicted, and it gets a leader
     /// only if there is no other choice.
     pub may_lead: bool,
+    /// Whether the cluster is encrypted and this store is not. It keeps its replicas, and gets no
+    /// new one.
+    pub lacks_encryption: bool,
     /// The store's relative share of leaders.
     pub leader_weight: f64,
     /// The store's relative share of data.
@@ -177,6 +180,7 @@ impl Store {
             snapshots: 0,
             busy: false,
             may_lead: true,
+            lacks_encryption: false,
             leader_weight: 1.0,
             region_weight: 1.0,
             add_limit: 15.0,

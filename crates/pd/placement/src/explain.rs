@@ -90,6 +90,9 @@ fn obstacle(view: &ClusterView, rule: &Rule, keep: &[u64]) -> String {
         _ if apart.peek().is_none() => {
             format!("no matching store is in another {}", rule.isolation_level)
         }
+        _ if apart.clone().any(|store| store.lacks_encryption) => {
+            "the other matching stores do not encrypt their data".to_owned()
+        }
         _ if apart.any(|it| it.is_low_on_space(&view.settings)) => {
             "the other matching stores are low on space".to_owned()
         }

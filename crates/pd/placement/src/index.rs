@@ -105,10 +105,12 @@ pub struct IndexedView {
 fn lasting<'a>(
     store: &'a Store,
     settings: &Settings,
-) -> (u64, StoreState, [bool; 2], &'a BTreeMap<String, String>) {
+) -> (u64, StoreState, [bool; 3], &'a BTreeMap<String, String>) {
     let is_dead = store.silent >= settings.max_store_down_time;
     let is_low = store.is_low_on_space(settings);
-    (store.id, store.state, [is_dead, is_low], &store.labels)
+    let obstacles = [is_dead, is_low, store.lacks_encryption];
+
+    (store.id, store.state, obstacles, &store.labels)
 }
 
 /// Returns the ids after `last` and then those up to it.

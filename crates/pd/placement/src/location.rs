@@ -35,6 +35,7 @@ pub(crate) fn has_room(view: &ClusterView, region: &Region, store: &Store) -> bo
     store.state == StoreState::Up
         && !view.is_dead(store.id)
         && !store.is_low_on_space(&view.settings)
+        && !store.lacks_encryption
         && region.on_store(store.id).is_none()
 }
 

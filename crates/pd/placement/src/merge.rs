@@ -106,6 +106,7 @@ fn can_move(planner: &Planner<'_>, source: &Region, target: &Region) -> bool {
         view.stores.get(&peer.store_id).is_some_and(|store| {
             let has_room = !store.busy && !store.is_low_on_space(&view.settings);
             has_room
+                && !store.lacks_encryption
                 && planner
                     .limits
                     .allows(store, Direction::Add, source.weight_mib(), view.now)

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::encryption::{Protection, is_cluster_encrypted};
 use cluster_control::extension::Extension as _;
 use cluster_control::store_warnings::StoreWarnings;
 use kvproto_messages::metapb::{self, NodeState, PeerRole, StoreState};
@@ -238,8 +239,13 @@ impl Scheduler {
         };
         let outcome = cluster
             .read(|state| {
+                let is_encrypted =
+                    is_cluster_encrypted(state.stores().iter().map(|info| &info.store));
+
                 for info in state.stores().iter() {
-                    let store = store(info, unix_nanos, view.now);
+                    let mut store = store(info, unix_nanos, view.now);
+                    store.lacks_encryption = is_encrypted
+                        && Protection::of_store(&info.store) == Some(Protection::Plain);
                     view.stores.insert(store.id, store);
                 }
                 apply_settings(&mut view, state, cluster_id, unix_nanos)

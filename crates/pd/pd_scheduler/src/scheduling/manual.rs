@@ -216,6 +216,13 @@ impl OperatorRequest {
             return Err(self.rejected(&format!("store {store_id} does not serve")));
         };
 
+        if store.lacks_encryption && region.on_store(store_id).is_none() {
+            return Err(self.rejected(&format!(
+                "the cluster is encrypted, and store {store_id} would keep the replica in plain \
+                 text: restart it with [security.encryption], or with allow-plaintext-data there"
+            )));
+        }
+
         // The operator would be cancelled at once.
         if !store.is_connected() && region.on_store(store_id).is_none() {
             return Err(self.rejected(&format!("store {store_id} is unreachable")));

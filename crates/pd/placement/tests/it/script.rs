@@ -159,6 +159,7 @@ impl Script {
                 "leads" => store.may_lead = value.parse().unwrap(),
                 "unreachable" => store.unreachable = value.parse().unwrap(),
                 "warming-up" => store.warming_up = value.parse().unwrap(),
+                "lacks-encryption" => store.lacks_encryption = value.parse().unwrap(),
                 "damaged" => store.damaged = numbers(value).collect(),
                 "regions" => store.reported_regions = value.parse().unwrap(),
                 "capacity" => store.capacity = value.parse::<u64>().unwrap() << 30,
