@@ -1,7 +1,6 @@
 //! A member of the group, leader or follower: its Raft peer, and the handlers for its role.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use data_files::create_dir_durably;
