@@ -176,8 +176,8 @@ fn tls_files(layers: &[Layer]) -> anyhow::Result<Option<[PathBuf; 3]>> {
         .iter()
         .position(|layer| layer.settings.cert_name.is_some());
 
-    // If the name were ignored, the command would run as somebody else. Only the files of an
-    // earlier source override it.
+    // If the name were ignored, the command would run with another certificate. Only the files of
+    // an earlier source override it.
     if let Some(name_at) = name_at {
         let is_overridden = files_at.is_some_and(|files_at| files_at < name_at);
         let has_directory = files_at.is_some_and(|at| layers[at].settings.cert_dir.is_some());

@@ -1,4 +1,4 @@
-//! Who can reach the ports of a server, and the defaults that follow from that.
+//! Whether other machines can reach the ports of a server, and the defaults that follow from that.
 //!
 //! A server whose ports are all on loopback is taken for a developer's, and starts with one
 //! command. Any other needs TLS or `security.insecure`, and founds a cluster only on

@@ -49,7 +49,7 @@ pub fn make_dir_private(path: &Path) -> io::Result<()> {
     let private = Permissions::from_mode(mode & !(GROUP | OTHERS));
     match fs::set_permissions(path, private) {
         Ok(()) => Ok(()),
-        // The volume belongs to another user, who has opened it to this process through its group.
+        // Another user owns the volume, and this process has access through its group.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && mode & OTHERS == 0 => Ok(()),
         Err(error) => {
             let reason = format!(

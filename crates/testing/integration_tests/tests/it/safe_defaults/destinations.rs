@@ -46,7 +46,7 @@ async fn only_one_of_two_racing_backups_succeeds() {
 }
 
 #[tokio::test]
-async fn log_in_a_shared_directory_is_open_to_its_group_and_to_nobody_else() {
+async fn log_in_a_shared_directory_is_open_only_to_its_group() {
     const GROUP_MAY_READ: u32 = 0o040;
     const OTHER_BITS: u32 = 0o007;
 

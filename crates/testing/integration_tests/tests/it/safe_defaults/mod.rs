@@ -1,4 +1,4 @@
-//! What servers and tools do, or refuse, for a user who has not read the manual.
+//! What servers and tools do, or refuse, under their default settings.
 
 mod clocks;
 mod destinations;

@@ -1,4 +1,4 @@
-//! What a server refuses at its start, who founds a cluster, and the manual's way to a secure one.
+//! What a server refuses at its start, founding, and the manual's way to a secure cluster.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
