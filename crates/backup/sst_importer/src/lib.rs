@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod apply;
+mod delete_markers;
 mod download;
 mod duplicates;
 mod error;

@@ -6,6 +6,7 @@ use engine_traits::{Cf, KvEngine};
 use kvproto::import_sstpb::{DownloadRequest, DownloadRequestType, Range, RewriteRule};
 use txn_types::{Key, KeyRange, TS_LEN, TimeStamp, WriteRef};
 
+use crate::delete_markers::BelowMarker;
 use crate::error::{Error, Result};
 use crate::sst_builder::{SstBuilder, Target};
 
@@ -77,6 +78,19 @@ impl<'a> Rewrite<'a> {
         Some(TimeStamp::new(self.rule.new_timestamp)).filter(|ts| !ts.is_zero())
     }
 
+    /// `tikv-ctl` gives each backup of a chain a new timestamp, behind a GC barrier. BR filters by
+    /// time for the files of a log, and stops GC for those.
+    fn below_marker(&self) -> BelowMarker {
+        let rule = self.rule;
+        let filters_by_time = rule.ignore_after_timestamp != 0 || rule.ignore_before_timestamp != 0;
+
+        if self.new_ts().is_some() || filters_by_time {
+            BelowMarker::Allowed
+        } else {
+            BelowMarker::Rejected
+        }
+    }
+
     /// Copies one entry of the file. Returns `false` after the end of the range.
     fn copy<E: KvEngine>(
         &self,
@@ -141,7 +155,9 @@ pub(crate) fn stage<E: KvEngine>(
     let start = keys::data_key(&rewrite.range.start);
     target.engine.read_file(source, &start, &mut visit)?;
     copied?;
-    Ok(builder.finish()?.map(|(_, range)| range))
+
+    let staged = builder.finish(rewrite.below_marker())?;
+    Ok(staged.map(|(_, range)| range))
 }
 
 #[cfg(test)]

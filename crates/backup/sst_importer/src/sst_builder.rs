@@ -7,6 +7,7 @@ use kvproto::import_sstpb::{Range, SSTMeta};
 use raftstore::{SstId, StagedSsts, TempFile};
 use txn_types::KeyRange;
 
+use crate::delete_markers::{self, BelowMarker};
 use crate::error::{Error, Result};
 
 /// The region for which a call stages files.
@@ -77,11 +78,16 @@ impl<E: KvEngine> SstBuilder<E> {
     }
 
     /// Stages the file, unless it is empty. Returns its description, and its first and last key.
-    pub(crate) fn finish(self) -> Result<Option<(SSTMeta, Range)>> {
+    pub(crate) fn finish(self, below_marker: BelowMarker) -> Result<Option<(SSTMeta, Range)>> {
         let Some((writer, file)) = self.file else {
             return Ok(None);
         };
         writer.finish()?;
+
+        if self.id.cf() == Cf::Write && below_marker == BelowMarker::Rejected {
+            delete_markers::check(&self.target, file.path())?;
+        }
+
         self.target.staged.stage(file, &self.id)?;
         let mut range = Range::default();
         range.set_start(self.first_key);

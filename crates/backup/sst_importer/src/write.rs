@@ -12,6 +12,7 @@ use kvproto::import_sstpb::{
 use raftstore::SstId;
 use txn_types::{Key, TimeStamp, Write, WriteType, is_short_value};
 
+use crate::delete_markers::{self, BelowMarker};
 use crate::error::{Error, Result};
 use crate::importer::Importer;
 use crate::sst_builder::{SstBuilder, Target, UNORDERED};
@@ -112,7 +113,11 @@ impl<E: KvEngine> Encoder<E> {
     }
 
     fn finish(self) -> Result<Vec<SSTMeta>> {
-        let files = [self.default.finish()?, self.write.finish()?];
+        // The write records come first, so that their rejection leaves no file of values behind.
+        let records = self.write.finish(BelowMarker::Rejected)?;
+        let values = self.default.finish(BelowMarker::Rejected)?;
+
+        let files = [values, records];
         Ok(files.into_iter().flatten().map(|(meta, _)| meta).collect())
     }
 }
@@ -160,12 +165,13 @@ impl<E: KvEngine> Importer<E> {
         let first = stream.try_next().await?.unwrap_or_default();
         expect_chunk(first.has_meta())?;
         let id = SstId::of(first.get_meta()).map_err(Error::Invalid)?;
+        let target = self.admit(first.get_meta()).await?;
         let Target {
             engine,
             staged,
             region,
             meta,
-        } = self.admit(first.get_meta()).await?;
+        } = &target;
         if staged.path(&id).exists() {
             return Err(Error::Invalid(format!("the SST {id} is staged already")));
         }
@@ -190,6 +196,10 @@ impl<E: KvEngine> Importer<E> {
         );
         if !engine.files_lie_within(&[temp.path().to_owned()], &start, &end)? {
             return Err(Error::invalid("a key is outside the region"));
+        }
+
+        if id.cf() == Cf::Write {
+            delete_markers::check(&target, temp.path())?;
         }
         Ok(staged.stage(temp, &id)?)
     }

@@ -31,6 +31,21 @@ async fn gc_keeps_a_row_that_was_restored_into_a_deleted_range() {
 }
 
 #[tokio::test]
+async fn row_is_not_restored_below_its_delete_marker() {
+    let store = Store::start("").await;
+    let backup_ts = clients::write(&store.client, &[("k", "backed up")]).await;
+    clients::delete(&store.client, "k").await;
+    let stage_backup = async || store.stage(backup_ts, vec![pair("k", "backed up")]).await;
+
+    let error = stage_backup().await.unwrap_err();
+    assert!(error.contains("would reappear"), "{error}");
+
+    delete_range(&store.wire, ["k", "l"]).await;
+    store.ingest(&stage_backup().await.unwrap()).await;
+    assert_eq!(store.read("k").await.as_deref(), Some("backed up"));
+}
+
+#[tokio::test]
 async fn ingest_during_the_pause_of_a_gc_pass_revives_no_row() {
     // The pass pauses for about two seconds after it has deleted one version.
     let config = "[gc]\npoll-interval = '100ms'\nbatch-keys = 1\nmax-write-bytes-per-sec = '10B'";
@@ -46,8 +61,11 @@ async fn ingest_during_the_pause_of_a_gc_pass_revives_no_row() {
         files.extend(store.stage(delete_ts, vec![deletion]).await.unwrap());
         files
     };
-    store.ingest(&stage_history().await).await;
+
+    // Once the deletion is ingested, the store would not stage the put below it.
+    let history = stage_history().await;
     let same_history = stage_history().await;
+    store.ingest(&history).await;
 
     advance_safe_point(&store.client).await;
     until("the put is collected", async || {
