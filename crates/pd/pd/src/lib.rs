@@ -12,6 +12,7 @@ mod health;
 mod http;
 mod instance;
 mod listener;
+pub mod lost_metadata;
 mod markers;
 mod members;
 pub mod metrics;

@@ -5,6 +5,7 @@
 //! marks all former members as removed, and raises the ids and the TSO (`pd_core::recovery`). Until
 //! then the member is unchanged.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use cluster_control::Floors;
@@ -44,27 +45,36 @@ pub(crate) fn voters(engine: &impl KvEngine) -> Result<Vec<u64>> {
 }
 
 /// Makes `engine` that of the standalone PD of `cluster_id`. No member may be running on it.
+/// `store_ids` are the stores that a PD without metadata is to admit.
 pub(crate) fn new_cluster(
     engine: &impl KvEngine,
     dir: &Path,
     data_files: &DataFiles,
     (cluster_id, floors): (u64, Floors),
+    store_ids: Option<BTreeSet<u64>>,
     runtime: &Runtime,
 ) -> Result<()> {
     let standalone = EngineMetaStore::new(engine.clone());
 
     let has_metadata = has_replica(engine)?;
+
+    // A bootstrapped standalone copy is the metadata that an earlier request has just recovered.
+    let is_metadata_lost = !has_metadata && !pd_core::recovery::is_bootstrapped(&standalone)?;
+
     if has_metadata {
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
         apply_log(engine, dir, data_files)?;
-    } else if !pd_core::recovery::is_bootstrapped(&standalone)? {
-        // Otherwise this is the metadata that an earlier request has just recovered.
+    } else if is_metadata_lost {
         directory::wipe(engine)?;
     }
 
     let mut last =
         pd_core::recovery::plan(&standalone, cluster_id, floors, runtime.clock.unix_millis())?;
+    if is_metadata_lost {
+        pd::lost_metadata::add_safeguards(&mut last, cluster_id, floors, store_ids)?;
+    }
+
     for (key, value) in standalone.scan(records::MEMBER)? {
         records::leave(&mut last, records::parse(&key, &value)?.get_member_id());
     }

@@ -1,6 +1,7 @@
 //! What every PD server serves itself, in any role and without a leader: `Hello`, its own state,
 //! and the requests that found or force a new cluster. `transfer_api` adds its routes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -176,6 +177,8 @@ fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
 struct Wanted {
     cluster_id: u64,
     floors: Floors,
+    /// The surviving stores, if PD has no metadata.
+    store_ids: Option<BTreeSet<u64>>,
 }
 
 /// Fails if the cluster of this server has a PD leader, or can elect one.
@@ -201,7 +204,11 @@ pub(crate) async fn check_quorum_is_lost<E: KvEngine>(roster: &Roster<E>) -> Res
 }
 
 async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Result<Value> {
-    let Wanted { cluster_id, floors } = serde_json::from_slice(body)
+    let Wanted {
+        cluster_id,
+        floors,
+        store_ids,
+    } = serde_json::from_slice(body)
         .map_err(|error| Error::InvalidArgument(format!("invalid JSON: {error}")))?;
     let metadata = metadata(roster.engine())?;
     let (ours, has_metadata) = (
@@ -244,6 +251,7 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
     roster.local.interrupt(Interruption::Force(Force {
         cluster_id,
         floors,
+        store_ids,
         done,
     }));
     result.await.map_err(|_| Error::Stopped)?;

@@ -99,4 +99,5 @@ conditions! {
     LOG_BACKUP_NEEDS_BASE, "log_backup_needs_base", Degraded, "The log backup needs a base.";
     LOG_BACKUP_DAMAGED, "log_backup_damaged", Degraded, "The stored log backup has a problem.";
     DOCUMENT_CORRUPT, "document_corrupt", Degraded, "A document that PD stores does not parse.";
+    SCHEDULING_HALTED, "scheduling_halted", Degraded, "PD neither repairs nor splits regions.";
 }

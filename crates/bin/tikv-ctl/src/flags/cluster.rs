@@ -77,6 +77,9 @@ pub(crate) struct RecoverArgs {
     /// Continue even if that destroys the replicas which a store keeps after reporting data loss
     #[arg(long)]
     pub(crate) discard_lost_writes: bool,
+    /// Only let PD schedule again, after you have restored its settings and placement rules
+    #[arg(long, conflicts_with_all = ["stores", "dry_run"])]
+    pub(crate) resume_scheduling: bool,
     /// Show the next step and what it may lose, and change nothing
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,

@@ -208,8 +208,13 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "operate/security.md#certificate-rotation",
         ),
         Condition::DOCUMENT_CORRUPT => (
-            "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
+            "`tikv-ctl status` names the key, and how to repair or discard it.",
             "operate/failures.md#a-stored-document-does-not-parse",
+        ),
+        Condition::SCHEDULING_HALTED => (
+            "Check the settings and placement rules, then run \
+             `tikv-ctl recover --resume-scheduling`.",
+            "operate/recovery.md#all-pd-data-is-lost",
         ),
         _ => return history_advice(condition),
     })

@@ -379,6 +379,7 @@ impl Service {
         let cluster_id = self.shared.cluster_id;
         let plan = move |state: &PdState| {
             let changes = state.plan_put_store(store)?;
+            crate::lost_metadata::check_registration(state, store_id)?;
             placement_settings::check_labels(state, cluster_id, &changes)?;
             Ok((changes, ()))
         };

@@ -54,6 +54,7 @@ const INIT_VALIDITY: Duration = Duration::from_secs(5);
 pub(crate) struct Force {
     pub(crate) cluster_id: u64,
     pub(crate) floors: Floors,
+    pub(crate) store_ids: Option<BTreeSet<u64>>,
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -314,7 +315,7 @@ impl<E: KvEngine> Running<E> {
                 Exit::Stop => return Ok(()),
                 Exit::NextRole => {}
                 Exit::Interrupted(Interruption::Force(force)) => {
-                    self.force(force.cluster_id, force.floors)?;
+                    self.force(force.cluster_id, force.floors, force.store_ids)?;
                     // The operator may have disconnected.
                     let _ = force.done.send(());
                 }
@@ -374,11 +375,16 @@ impl<E: KvEngine> Running<E> {
             Error::Refused(text.to_owned())
         })?;
         local_api::check_quorum_is_lost(&*self.roster(identity)?).await?;
-        self.force(identity.cluster_id, Floors::default())?;
+        self.force(identity.cluster_id, Floors::default(), None)?;
         std::fs::write(&marker, "").map_err(|error| file_error(&marker, &error))
     }
 
-    fn force(&self, cluster_id: u64, floors: Floors) -> Result<()> {
+    fn force(
+        &self,
+        cluster_id: u64,
+        floors: Floors,
+        store_ids: Option<BTreeSet<u64>>,
+    ) -> Result<()> {
         self.local.has_forced.store(true, Ordering::Relaxed);
 
         let known = (cluster_id, floors.max(self.local.floors()));
@@ -387,6 +393,7 @@ impl<E: KvEngine> Running<E> {
             &self.options.folder,
             &self.options.data_files,
             known,
+            store_ids,
             &self.runtime,
         )
     }

@@ -22,6 +22,7 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     check_certificates(survey, found);
     check_barriers(survey, found);
     check_documents(survey, found);
+    check_scheduling(survey, found);
     note_insecure_servers(survey, found);
     note_unfinished_work(survey, found);
     note_encryption(survey, found);
@@ -37,6 +38,18 @@ fn check_documents(survey: &Survey, found: &mut Findings) {
         found.problem(Condition::DOCUMENT_CORRUPT, 1, text);
         found.advise(document.remedy());
     }
+}
+
+fn check_scheduling(survey: &Survey, found: &mut Findings) {
+    if !survey.settings.halted {
+        return;
+    }
+
+    let text = "scheduling is halted: PD repairs no replicas, and regions do not split";
+    found.problem(Condition::SCHEDULING_HALTED, 1, text.to_owned());
+    found.advise(
+        "check PD's settings and placement rules, then run: tikv-ctl recover --resume-scheduling",
+    );
 }
 
 fn check_lost_writes(survey: &Survey, found: &mut Findings) {

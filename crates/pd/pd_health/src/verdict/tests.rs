@@ -151,6 +151,7 @@ fn set_ttl(survey: &mut Survey) {
 #[test_case(3, |it| store(it, 1).reach = Reach::Probed(Box::default(), -20_000) => "degraded clock_skew"; "a slow clock")]
 #[test_case(3, |it| it.tso_ahead_ms = 90_000 => "degraded clock_skew"; "timestamps are ahead")]
 #[test_case(3, |it| it.is_recovering = true => "at_risk unsafe_recovery"; "a recovery")]
+#[test_case(3, |survey| survey.settings.halted = true => "degraded scheduling_halted"; "halted scheduling")]
 #[test_case(3, set_ttl => "degraded settings_differ"; "different settings")]
 #[test_case(3, stall_replica => "degraded replica_stuck"; "a stuck replica")]
 #[test_case(3, stall_merge => "down merge_stuck"; "a stuck merge")]

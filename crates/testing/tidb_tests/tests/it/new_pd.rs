@@ -84,8 +84,10 @@ fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
             .map(|store| store.status_address().to_string()),
     );
     let recover = format!("recover --yes --stores {}", statuses.join(","));
-    let output = ctl(&endpoints, &recover).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    for command in [recover.as_str(), "recover --resume-scheduling"] {
+        let output = ctl(&endpoints, command).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
     wait_until_healthy(&endpoints);
 
     let mut tidb = Tidb::start(&program, &endpoints, "");

@@ -187,6 +187,7 @@ fn wiped_founders_refuse_init_and_join_the_recovered_pd() {
     assert_eq!(code, 0, "{output}");
 
     (0..3).for_each(|number| site.until_serving(number));
+    site.run("recover --resume-scheduling");
     site.until_healthy();
     assert_eq!(site.json("status")["servers"], 4);
 }

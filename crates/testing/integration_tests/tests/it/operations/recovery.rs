@@ -32,6 +32,12 @@ fn follow(site: &Site, chapter: &str) -> String {
     commands(chapter).into_iter().map(run).collect()
 }
 
+/// Takes the last step after the loss of all PD data.
+fn resume_scheduling(site: &Site) {
+    site.until_status("scheduling is halted");
+    site.run("recover --resume-scheduling");
+}
+
 /// Returns a new timestamp, and the highest region id.
 fn marks(site: &Site) -> (u64, u64) {
     let regions = site.get("/regions");
@@ -130,6 +136,7 @@ fn all_data_of_a_separate_pd_is_lost() {
     site.until_logged(1, "tikv-ctl recover");
     assert!(site.ctl("recover --yes").1.contains("--stores"));
     follow(&site, "All PD data is lost");
+    resume_scheduling(&site);
     assert_recovered(&site, before);
     site.until_healthy();
 }
@@ -151,6 +158,7 @@ fn all_data_of_the_embedded_pd_is_lost() {
     }
     (0..3).for_each(|it| site.until_logged(it, "tikv-ctl recover"));
     follow(&site, "All PD data is lost");
+    resume_scheduling(&site);
     assert_recovered(&site, before);
     site.until_healthy();
     assert_eq!(site.members("answers"), [0, 1, 2]);
@@ -170,6 +178,7 @@ fn stores_move_from_a_separate_pd_to_embedded_members() {
     (1..=3).for_each(|number| site.until_logged(number, "tikv-ctl recover"));
 
     follow(&site, "All PD data is lost");
+    resume_scheduling(&site);
     assert_recovered(&site, before);
     site.until_healthy();
     assert_eq!(site.members("answers"), [1, 2, 3]);

@@ -87,6 +87,12 @@ pub(crate) async fn run(
     style: Style,
     target: &Target,
 ) -> anyhow::Result<ExitCode> {
+    if args.resume_scheduling {
+        resume_scheduling(target)?;
+        print(&Output::done("PD schedules by its current settings and rules").show(style.json));
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let guide = Guide {
         args,
         runtime: Runtime::system("ctl", 1).context("failed to start a thread")?,
@@ -141,6 +147,17 @@ pub(crate) async fn run(
     };
     print(&Output::done(&result).show(style.json));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Ends the halt with which a PD starts that has lost its settings.
+fn resume_scheduling(target: &Target) -> anyhow::Result<()> {
+    let body = json!({"halt-scheduling": false});
+
+    PdEndpoints::new(target)?
+        .send(&Request::Post(Some(&body)), "/pd/api/v1/config")
+        .map_err(ask_to_repeat)?
+        .map_err(|rejection| anyhow!("PD rejected the request: {rejection}"))?;
+    Ok(())
 }
 
 impl Guide<'_> {
@@ -198,7 +215,7 @@ impl Guide<'_> {
         let loss = match state.has_metadata {
             true => "PD's last changes may be lost, if only the missing members had them.",
             false => {
-                "No server has PD's data. Stores and regions register again; PD's settings, keyspaces, GC safe points and etcd keys are lost. A log backup ends: start a new one."
+                "No server has PD's data. Stores and regions register again; PD's settings, keyspaces, GC safe points and etcd keys are lost. A log backup ends: start a new one. Scheduling stays halted until you have restored the settings and placement rules, and have run: tikv-ctl recover --resume-scheduling"
             }
         };
         let running: Vec<_> = survivors.pds.keys().map(String::as_str).collect();
@@ -209,7 +226,13 @@ impl Guide<'_> {
         if !self.confirm(&plan)? {
             return Ok(None);
         }
-        let body = json!({"cluster-id": cluster_id, "floors": {"id": id, "tso-ms": tso_ms}});
+
+        let mut body = json!({"cluster-id": cluster_id, "floors": {"id": id, "tso-ms": tso_ms}});
+        if !state.has_metadata {
+            let store_ids = survivors.stores.values().map(|store| store.store_id);
+            body["store-ids"] = json!(Vec::from_iter(store_ids));
+        }
+
         let mut patient = target.clone();
         patient.timeout.0 = patient.timeout.0.max(CONNECT_MAX);
         let response = Status::new(&patient, addr)?.send(
@@ -490,6 +513,7 @@ mod tests {
             failed: Vec::new(),
             allow_empty_ranges: true,
             discard_lost_writes: true,
+            resume_scheduling: false,
             dry_run: false,
             yes: true,
         };
