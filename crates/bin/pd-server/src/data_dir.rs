@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use data_files::{DataFiles, create_dir_durably, make_dir_private};
-use encryption::{Encryption, Layout};
+use encryption::{Encryption, Fingerprint, Layout};
 use engine_rocks::verify_database;
 use pd_group::{check_metadata_exists, verify_member_log};
 use runtime::Clock;
@@ -27,6 +27,8 @@ pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
     /// Encrypts its files, if it has data keys.
     pub(crate) files: DataFiles,
+    /// The master key that wraps its data keys, if it has any.
+    pub(crate) master_key: Option<Fingerprint>,
     _lock: File,
 }
 
@@ -69,6 +71,7 @@ impl DataDir {
         Ok(DataDir {
             path,
             files,
+            master_key: keys.master_key(),
             _lock: lock,
         })
     }

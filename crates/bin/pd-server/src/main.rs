@@ -133,6 +133,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         initial_cluster: settings.members.initial,
         waits_for_init,
         protection: Some(protection),
+        master_key: directory.master_key.map(|key| key.to_string()),
         force_new_cluster: settings.members.force_new_cluster,
         settings: settings.first,
         // A rejected member exits with an error, where a failed disk aborts the process.

@@ -120,6 +120,7 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         "awaits-import": transfer_api::awaits_import(roster),
         "copy-id": copy_id,
         "fence": fence,
+        "master-key": roster.local.master_key,
     }))
 }
 

@@ -62,6 +62,8 @@ pub struct Options<E> {
     pub data_files: DataFiles,
     /// How a `pd-server` writes its files. An embedded server has none: PD checks its store.
     pub protection: Option<Protection>,
+    /// The fingerprint of the master key of a `pd-server`, which `tikv-ctl encryption rotate` reads.
+    pub master_key: Option<String>,
     /// Called with the reason when the group removes or rejects a running server that has no
     /// [`Host`]. The server has stopped by then.
     pub on_rejected: FatalHandler,
@@ -88,6 +90,7 @@ impl<E> Options<E> {
             defers_port: false,
             data_files,
             protection: None,
+            master_key: None,
         }
     }
 }

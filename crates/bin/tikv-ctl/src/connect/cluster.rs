@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use grpcio::{CallOption, Channel, EnvBuilder, Environment};
 use kvproto::kvrpcpb::{self, Context};
-use kvproto::metapb;
 use kvproto::tikvpb::TikvClient;
+use kvproto::{metapb, pdpb};
 use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
 use security::{Dial, Recipient, Security};
@@ -56,6 +56,11 @@ impl Cluster {
             timeout: target.timeout.0,
             _runtime: runtime,
         })
+    }
+
+    /// Returns the members of PD.
+    pub(crate) fn pd_members(&self) -> Vec<pdpb::Member> {
+        self.pd.members().take_members().into_vec()
     }
 
     /// Returns the stores that are not tombstones, ordered by id.

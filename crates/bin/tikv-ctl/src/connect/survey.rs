@@ -38,6 +38,8 @@ pub(crate) struct PdSelf {
     pub(crate) copy_id: Option<u64>,
     /// The token of the fence in its metadata.
     pub(crate) fence: Option<u64>,
+    /// The fingerprint of the master key of an encrypted `pd-server`.
+    pub(crate) master_key: Option<String>,
 }
 
 impl PdSelf {

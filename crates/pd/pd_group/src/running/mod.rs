@@ -85,6 +85,8 @@ pub(crate) struct Local {
     pub(crate) is_insecure: bool,
     /// Whether the server is a `pd-server` that does not encrypt its files.
     pub(crate) is_plain: bool,
+    /// See [`Options::master_key`].
+    pub(crate) master_key: Option<String>,
     /// When `tikv-ctl init` has last reached this process.
     init_received_at: Mutex<Option<Instant>>,
     pub(crate) host: Option<Arc<dyn Host>>,
@@ -122,6 +124,7 @@ impl Local {
                 options.protection,
                 Some(Protection::Plain | Protection::PlainByChoice)
             ),
+            master_key: options.master_key.clone(),
             init_received_at: Mutex::default(),
             host: options.host.clone(),
             configured: [&options.join[..], &options.initial_cluster].concat(),

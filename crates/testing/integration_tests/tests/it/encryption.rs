@@ -444,3 +444,30 @@ async fn standalone_pd_converts_its_data_at_a_start() {
     }
     pd.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotation_fails_until_a_pd_server_has_the_new_master_key() {
+    let site = Site::with_master_key();
+    site.run("", &["encryption", "create-key", "next.key"]);
+
+    let config = site.path().join("pd.toml");
+    fs::write(&config, site.config("master.key")).unwrap();
+    let arguments = vec!["--config".to_owned(), config.display().to_string()];
+    let mut pd = PdServer::start_with(arguments).await.unwrap();
+    let address = pd.address().to_string();
+
+    // This configuration names `master.key` as the previous key.
+    let builder = site.server("next.key").pd_endpoints(&address);
+    let _store = builder.start().await.unwrap();
+
+    let output = site.ctl(&address, &["encryption", "rotate"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{output:?}");
+    assert!(said.contains("keeps the old master key"), "{said}");
+
+    pd.stop().await.unwrap();
+    fs::write(&config, site.config("next.key")).unwrap();
+    pd.restart().await.unwrap();
+
+    site.run(&address, &["encryption", "rotate"]);
+}

@@ -11,15 +11,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::store_warnings::EncryptionStatus;
 use kvproto::metapb::Store;
+use kvproto::pdpb::Member;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::commands::data::operations;
 use crate::commands::storage::maintenance;
 use crate::connect::cluster::Cluster;
+use crate::connect::pd_http::addr_of;
 use crate::connect::status::{Request, Status};
+use crate::connect::survey::PdSelf;
 use crate::flags::Target;
 use crate::flags::encryption::EncryptionOp;
 use crate::print_notice;
@@ -222,7 +226,56 @@ async fn rotate(target: &Target) -> anyhow::Result<Output> {
         let line = outcome.and_then(|rotation| describe_rotation(&rotation, &rotations));
         (store_id, line)
     });
-    summarize(lines.collect())
+    let output = summarize(lines.collect())?;
+
+    check_pd_servers(target, &rotations).await?;
+    Ok(output)
+}
+
+/// Fails if a `pd-server` may still need a master key that the stores have retired. The operator
+/// would otherwise destroy that key.
+async fn check_pd_servers(target: &Target, rotations: &[Rotation]) -> anyhow::Result<()> {
+    let retired_keys = rotations
+        .iter()
+        .filter_map(|rotation| rotation.retired_master_key.as_ref());
+    let retired_keys = Vec::from_iter(retired_keys);
+    if retired_keys.is_empty() {
+        return Ok(());
+    }
+
+    // An embedded member has the keys of its store.
+    let mut members = Cluster::connect(target).await?.pd_members();
+    members.retain(|member| MemberHost::of(member).is_none());
+
+    for member in members {
+        let name = member.get_name();
+        let master_key = master_key_of(target, &member).with_context(|| {
+            format!("keep the old master key: PD member {name:?} may still need it")
+        })?;
+
+        if let Some(key) = master_key.filter(|key| retired_keys.contains(&key)) {
+            bail!(
+                "the stores have new keys, but PD member {name:?} keeps the old master key {key}: \
+                 name the new one in its configuration file, restart it, and repeat the command"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if the member has no master key, or does not report it, as TiKV's PD.
+fn master_key_of(target: &Target, member: &Member) -> anyhow::Result<Option<String>> {
+    let url = member
+        .get_client_urls()
+        .first()
+        .context("it has no client URL")?;
+    let server = Status::new(target, addr_of(url))?;
+
+    match server.send(&Request::Get, "/pd/api/v1/member/self")? {
+        Ok(body) => Ok(serde_json::from_str::<PdSelf>(&body)?.master_key),
+        Err(rejection) if rejection.code == NOT_FOUND => Ok(None),
+        Err(rejection) => Err(anyhow!("{}", rejection.message.trim_end())),
+    }
 }
 
 fn describe_rotation(rotation: &Rotation, all: &[Rotation]) -> anyhow::Result<Line> {
