@@ -1,5 +1,7 @@
 //! The scheduler's errors, and the PD error that a client gets for each.
 
+use crate::state::deletions;
+
 /// The result of an operation of the scheduler.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -38,8 +40,8 @@ pub struct CorruptDocument {
 impl CorruptDocument {
     /// Returns what an operator must do.
     pub fn remedy(&self) -> String {
-        let key = logger::shell_operand(&self.key);
-        format!("store valid JSON under the key, or discard the document: etcdctl del {key}")
+        let commands = deletions::commands_to_discard(&self.key);
+        format!("store valid JSON under the key, or discard the document: {commands}")
     }
 }
 

@@ -12,6 +12,6 @@ pub use scheduling::{
 };
 pub use state::file_settings::FileSettings;
 pub use state::{
-    documents, evictions, file_settings, format, placement_settings, region_labels, rules,
-    schedulers, settings, store_settings,
+    deletions, documents, evictions, file_settings, format, placement_settings, region_labels,
+    rules, schedulers, settings, store_settings,
 };

@@ -8,7 +8,6 @@ use crate::world::World;
 
 const TRUNCATED: &[u8] = b"{\"1\": ";
 
-#[test_case("config", "config", r#"{"max-replicas": 5}"#)]
 #[test_case("store_settings", "stores/limit", r#"{"rate": 7}"#)]
 #[test_case(
     "leader_priorities",
@@ -53,4 +52,45 @@ fn a_corrupt_document_is_reported_and_kept(name: &str, route: &str, body: &str) 
 
     assert!(!health().contains("document_corrupt"));
     assert_eq!(world.http("POST", &route, body).0, 200);
+}
+
+#[test]
+fn corrupt_settings_can_be_replaced_but_not_deleted() {
+    let world = World::new();
+    let etcd = KvClient::new(world.channel());
+    let key = format!("/pd/{}/config", world.cluster_id);
+    let set_replicas = || world.http("POST", "/pd/api/v1/config", r#"{"max-replicas": 5}"#);
+
+    let halted = r#"{"schedule.halt-scheduling":true}"#;
+    let remedy = format!("etcdctl put {key}");
+
+    etcd.put(&requests::put(key.clone(), TRUNCATED)).unwrap();
+    let (status, text) = set_replicas();
+    assert_eq!(status, 500, "{text}");
+    assert!(text.contains(&remedy), "{text}");
+
+    let error = etcd
+        .delete_range(&requests::delete(key.clone()))
+        .unwrap_err();
+    assert!(error.to_string().contains(&remedy), "{error}");
+    assert_eq!(set_replicas().0, 500);
+
+    etcd.put(&requests::put(key, halted)).unwrap();
+    assert_eq!(set_replicas().0, 200);
+}
+
+#[test]
+fn placement_rules_are_deleted_only_while_scheduling_is_halted() {
+    let world = World::new();
+    let etcd = KvClient::new(world.channel());
+    let key = format!("/pd/{}/rule_bundle/7064", world.cluster_id);
+    etcd.put(&requests::put(key.clone(), TRUNCATED)).unwrap();
+
+    let delete = requests::delete(key);
+    let error = etcd.delete_range(&delete).unwrap_err();
+    assert!(error.to_string().contains("halt-scheduling"), "{error}");
+
+    let (status, text) = world.http("POST", "/pd/api/v1/config", r#"{"halt-scheduling": true}"#);
+    assert_eq!(status, 200, "{text}");
+    assert_eq!(etcd.delete_range(&delete).unwrap().get_deleted(), 1);
 }

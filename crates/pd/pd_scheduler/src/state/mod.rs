@@ -3,6 +3,7 @@
 //! No IO. A function reads the documents from an `EtcdState`, or plans the changes that its caller
 //! passes to `Cluster::mutate`.
 
+pub mod deletions;
 pub mod documents;
 pub mod evictions;
 pub mod file_settings;

@@ -43,7 +43,8 @@ fn scheduling_halts_until_the_document_is_deleted(name: &str, value: &str) {
     let log = logged(|| assert_eq!(world.next_step(), None));
     let errors: Vec<&str> = log.lines().filter(|line| line.contains("ERROR")).collect();
     assert_eq!(errors.len(), 1, "{log}");
-    assert!(errors[0].contains(&format!("etcdctl del {key}")), "{log}");
+    assert!(errors[0].contains("discard the document"), "{log}");
+    assert!(errors[0].contains(&key), "{log}");
 
     assert_corrupt(world.scheduler.check_documents(&world.cluster), &key);
     assert_corrupt(world.request_leader_transfer(1), &key);

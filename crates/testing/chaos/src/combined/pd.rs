@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::{SinkExt as _, TryStreamExt as _};
 use grpcio::{CallOption, Channel, WriteFlags};
-use kvproto::etcdserverpb::{DeleteRangeRequest, KvClient, PutRequest};
+use kvproto::etcdserverpb::{KvClient, PutRequest};
 use kvproto::metapb::{Peer, Region};
 use kvproto::pdpb::{
     GetAllStoresRequest, GetGCSafePointRequest, GetMembersRequest, PdClient, RequestHeader,
@@ -233,22 +233,17 @@ impl Pd {
         .await
     }
 
-    /// Overwrites or deletes one of PD's stored documents, as `etcdctl` would.
-    pub(super) async fn set_document(&self, name: &str, text: Option<&str>) -> anyhow::Result<()> {
+    /// Overwrites one of PD's stored documents, as `etcdctl` would.
+    pub(super) async fn set_document(&self, name: &str, text: &str) -> anyhow::Result<()> {
         let etcd = &self.etcd[self.current.load(Ordering::Relaxed)];
         let cluster_id = self.cluster_id.load(Ordering::Relaxed);
         let key = format!("/pd/{cluster_id}/{name}").into_bytes();
 
-        if let Some(text) = text {
-            let mut request = PutRequest::default();
-            request.set_key(key);
-            request.set_value(text.into());
-            etcd.put_async_opt(&request, option())?.await?;
-        } else {
-            let mut request = DeleteRangeRequest::default();
-            request.set_key(key);
-            etcd.delete_range_async_opt(&request, option())?.await?;
-        }
+        let mut request = PutRequest::default();
+        request.set_key(key);
+        request.set_value(text.into());
+
+        etcd.put_async_opt(&request, option())?.await?;
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use grpcio::{RpcContext, RpcStatus, RpcStatusCode, UnarySink};
 use kvproto::etcdserverpb::ResponseHeader;
 use pd_core::change::Change;
 use pd_etcd::{EtcdChange, EtcdError, EtcdResult, EtcdState};
+use pd_scheduler::deletions;
 
 use super::reply::deliver;
 use super::{Service, Shared};
@@ -90,8 +91,11 @@ impl Shared {
     ) -> Result<R> {
         self.check_running()?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let cluster_id = self.cluster_id;
         let plan = move |state: &pd_core::state::PdState| {
             let (changes, result) = plan(state.etcd())?;
+            deletions::check(state.etcd(), cluster_id, &changes)?;
+
             Ok((changes.into_iter().map(Change::Etcd).collect(), result))
         };
         self.cluster.mutate_sized(bytes, plan).await

@@ -13,6 +13,8 @@ use crate::combined::profile::RESERVE_BYTES;
 
 /// One of PD's documents. While it does not parse, PD schedules nothing.
 const DOCUMENT: &str = "config";
+/// What the manual stores in place of corrupt settings.
+const HALTED_SETTINGS: &str = r#"{"schedule.halt-scheduling":true}"#;
 
 impl Drill<'_, '_> {
     pub(super) async fn drain_and_restart(&mut self) -> anyhow::Result<()> {
@@ -149,7 +151,7 @@ impl Drill<'_, '_> {
         let pd = &world.client.pd;
 
         self.until("the write of the document", async |_| {
-            Ok(pd.set_document(DOCUMENT, Some("{")).await.is_ok())
+            Ok(pd.set_document(DOCUMENT, "{").await.is_ok())
         })
         .await?;
 
@@ -165,9 +167,11 @@ impl Drill<'_, '_> {
             self.transcript
         );
 
-        self.until("the deletion of the document", async |_| {
-            Ok(pd.set_document(DOCUMENT, None).await.is_ok())
+        self.until("the replacement of the document", async |_| {
+            Ok(pd.set_document(DOCUMENT, HALTED_SETTINGS).await.is_ok())
         })
-        .await
+        .await?;
+
+        self.ctl("recover --resume-scheduling").await
     }
 }
