@@ -1,8 +1,11 @@
 //! What a request may do to GC, which all clients share: one call takes it over from PD, and one
 //! barrier stops it for the whole cluster.
 //!
-//! A barrier belongs to the name that has first set it while the mode was not `off`. The owners are
-//! one document in the etcd store, so the barriers keep their format.
+//! A barrier belongs to the name that has first set it. PD records that in every mode, so that a
+//! service keeps its barrier when the roles are enforced later. A barrier that was set without TLS
+//! has no owner, and under `enforce` only an admin may change it.
+//!
+//! The owners are one document in the etcd store, so the barriers keep their format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,6 +101,12 @@ fn owners(state: &PdState, now: Moment) -> BTreeMap<String, Owner> {
     owners
 }
 
+fn is_live(state: &PdState, id: &str, now: Moment) -> bool {
+    let mut barriers = state.gc().all_live_barriers(now);
+
+    barriers.any(|(live_id, _)| live_id == id)
+}
+
 fn is_of_log_backup(id: &str) -> bool {
     let pause_suffix = log_task::TaskName(String::new()).pause_barrier();
 
@@ -137,7 +146,15 @@ impl Shared {
         }
 
         let now = self.oracle.moment();
-        let mut owners = self.cluster.read(|state| owners(state, now));
+        let (mut owners, exists) = self
+            .cluster
+            .read(|state| (owners(state, now), is_live(state, &id, now)));
+
+        // A renewal is no safer than a deletion: it can move the barrier, and makes its sender the
+        // owner.
+        if exists && !owners.contains_key(&id) {
+            caller.check_details(call, |_| Err(Denial::BarrierOwner))?;
+        }
 
         let owner = match owners.remove(&id) {
             Some(owner) => owner.name,

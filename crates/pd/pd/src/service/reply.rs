@@ -185,7 +185,8 @@ impl Service {
         sink: UnarySink<R>,
         work: impl Future<Output = Result<R>> + Send + 'static,
     ) {
-        let Some(caller) = self.shared.gate.caller_if_active(ctx) else {
+        // The mode `off` rejects nothing, but a barrier gets its owner there too.
+        let Some(caller) = self.shared.gate.caller(ctx) else {
             return self.respond(ctx, sink, work);
         };
 

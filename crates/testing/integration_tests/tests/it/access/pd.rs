@@ -13,6 +13,7 @@ use crate::change_feed::request_header;
 const OF_TICDC: &str = "/tidb/cdc/owner";
 const OF_TIDB: &str = "/tidb/ddl/owner";
 const POLICY: &str = "/tikv-server/access/policy";
+const BARRIER_OWNERS: &str = "/tikv-server/access/barrier-owners";
 const LOG_BARRIER: &str = "log-backup-coordinator";
 
 const FOLLOWER: usize = 1;
@@ -295,4 +296,37 @@ async fn tenant_learns_only_of_the_gaps_in_its_keys() {
 
     let pd = MetaStorageClient::new(site.channel("other", site.pd_address(0)));
     assert_eq!(pd.get(&request).unwrap().get_kvs(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn barrier_from_before_the_enforcement_is_closed_to_other_names() {
+    let site = Site::start(2, "").await;
+    let channel = |name| site.channel(name, site.pd_address(FOLLOWER));
+    let header = request_header(&PdClient::new(channel(ROOT)));
+
+    let set_barrier = |name, id: &str, ttl_seconds| {
+        let mut request = pdpb::UpdateServiceGCSafePointRequest::default();
+        request.set_header(header.clone());
+        request.set_service_id(id.into());
+        request.set_safe_point(1);
+        request.set_TTL(ttl_seconds);
+        PdClient::new(channel(name)).update_service_gc_safe_point(&request)
+    };
+
+    // Without its record, this barrier is like one that was set without TLS.
+    set_barrier("first", "ownerless", DAY_SECONDS).unwrap();
+    let mut delete = etcd::DeleteRangeRequest::default();
+    delete.set_key(BARRIER_OWNERS.into());
+    KvClient::new(channel(ROOT)).delete_range(&delete).unwrap();
+
+    set_barrier("first", "job", DAY_SECONDS).unwrap();
+    site.enforce(&["first feed", "second feed"]);
+
+    for id in ["ownerless", "job"] {
+        for ttl_seconds in [0, DAY_SECONDS] {
+            assert!(is_denied(set_barrier("second", id, ttl_seconds)), "{id}");
+        }
+    }
+    assert!(!is_denied(set_barrier("first", "job", DAY_SECONDS)));
+    assert!(!is_denied(set_barrier(ROOT, "ownerless", 0)));
 }
