@@ -1,16 +1,16 @@
-//! Detects a member that must not start: a copy of a running member's directory, or a member of a
-//! group that still runs too old a release. Warns if it is configured to join another cluster.
+//! Detects a member that must not start: a copy of a running member's directory, a member of a
+//! group that still runs too old a release, or one that is configured to join another cluster.
 
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use pd::{Error, Result};
 use pd_core::version::UPGRADE_STEP;
 use runtime::Timer;
 
 use crate::announcement::find_cluster;
-use crate::channels::Channels;
+use crate::channels::{Channels, address};
 use crate::directory::Identity;
 use crate::hello::Hello;
 use crate::records;
@@ -96,8 +96,49 @@ pub(crate) async fn reject_foreign_pd(
     )))
 }
 
-/// Logs a warning if the `join` URLs belong to another cluster than the existing metadata. The
-/// member stays in its own cluster.
+/// Fails if the servers at the `join` URLs belong to another cluster than the metadata, which is of
+/// cluster `ours` and has known PD servers at `own_urls`.
+pub(crate) async fn reject_other_cluster(
+    ours: u64,
+    own_urls: &[String],
+    join: &[String],
+    channels: &Channels,
+) -> Result<()> {
+    let greeting = Hello::default();
+    let responses = join_all(join.iter().map(|url| greeting.send(channels, url))).await;
+
+    let mut foreign = None;
+    for (url, response) in join.iter().zip(responses) {
+        let Ok(theirs) = response else {
+            continue;
+        };
+        if theirs.cluster_id == ours {
+            return Ok(());
+        }
+
+        // A member of this cluster may have lost its data and founded another. This server may then
+        // have the only copy, and its greetings make that member stop.
+        let is_at_own_address = own_urls
+            .iter()
+            .any(|own| address(own) == address(url) || theirs.advertises(own));
+
+        if theirs.cluster_id != 0 && !is_at_own_address {
+            foreign = Some((url, theirs.cluster_id));
+        }
+    }
+
+    let Some((url, theirs)) = foreign else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "the data directory belongs to cluster {ours}, but the server to join at {url} belongs to \
+         cluster {theirs}, whose clients would find other data here; to join, keep this directory \
+         and start with an empty one; to run cluster {ours}, remove that address from --join"
+    )))
+}
+
+/// Logs a warning if the `join` URLs turn out to belong to another cluster after the start. A
+/// server that serves is not stopped for it: any program may take over an unused address.
 pub(crate) async fn warn_if_other_cluster(
     ours: u64,
     join: Vec<String>,
@@ -216,6 +257,25 @@ mod tests {
             matches!(&result, Err(Error::Refused(reason)) if reason.contains(&url)),
             "{result:?}"
         );
+    }
+
+    #[test]
+    fn join_of_another_cluster_is_rejected_unless_it_has_the_address_of_a_member() {
+        let env = Arc::new(Environment::new(1));
+        let (_original, url) = start_original(&env);
+        let channels = Channels::new(&env, Security::disabled());
+
+        let join = [url];
+        let start = |cluster_id, own_urls: &[String]| {
+            block_on(reject_other_cluster(cluster_id, own_urls, &join, &channels))
+        };
+        let other_cluster = ORIGINAL.cluster_id + 1;
+
+        start(ORIGINAL.cluster_id, &[]).unwrap();
+        start(other_cluster, &join).unwrap();
+
+        let reason = start(other_cluster, &[]).unwrap_err().to_string();
+        assert!(reason.contains(&join[0]), "{reason}");
     }
 
     #[test]

@@ -41,7 +41,7 @@ use crate::removed::Rejection;
 use crate::roster::Roster;
 use crate::server::{Host, Options};
 use crate::settings::OnlineSettings;
-use crate::{displacement, force, local_api, member_dir, records, startup_checks};
+use crate::{displacement, fence, force, local_api, member_dir, records, startup_checks};
 
 /// A disk is almost full with less than this free, and less than a fifth of its capacity.
 const FREE_BYTES_MIN: u64 = 160 << 20;
@@ -301,6 +301,7 @@ impl<E: KvEngine> Running<E> {
             startup_checks::reject_copy(&engine, identity, channels).await?;
             startup_checks::reject_foreign_members(&engine, identity, channels).await?;
         }
+        self.check_join_urls().await?;
         self.force_at_start().await?;
 
         // An embedded member without its log joins again by itself.
@@ -347,6 +348,36 @@ impl<E: KvEngine> Running<E> {
                 }
             }
         }
+    }
+
+    /// Fails if the server has metadata, and is configured to join another cluster.
+    async fn check_join_urls(&self) -> Result<()> {
+        let engine = &self.options.engine;
+        if self.options.join.is_empty() {
+            return Ok(());
+        }
+
+        let hosts = self.local.host.iter();
+        let mut own_urls = Vec::from_iter(hosts.flat_map(|host| host.pd_urls()));
+
+        let cluster_id = match directory::identity(engine)? {
+            Some(identity) => {
+                let members = records::all(engine)?.into_iter();
+                own_urls.extend(members.flat_map(|member| member.client_urls));
+                Some(identity.cluster_id)
+            }
+            None => {
+                let standalone = EngineMetaStore::new(engine.clone());
+                fence::read_number(&standalone, directory::CLUSTER_ID)?
+            }
+        };
+        let Some(cluster_id) = cluster_id else {
+            return Ok(());
+        };
+
+        let join = &self.options.join;
+        let channels = &self.local.channels;
+        startup_checks::reject_other_cluster(cluster_id, &own_urls, join, channels).await
     }
 
     /// Returns the path of a small file beside the member's directory.

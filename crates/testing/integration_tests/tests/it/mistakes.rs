@@ -7,7 +7,6 @@ use test_cluster::{Cluster, TikvServer};
 
 use crate::clients;
 use crate::failures::{commands, ctl, text};
-use crate::servers::until_logged;
 use crate::wire::{Wire, pd_client};
 
 async fn copy_of(server: &mut TikvServer) -> TempDir {
@@ -92,11 +91,13 @@ async fn data_of_another_cluster_and_a_duplicate_address_are_rejected() {
     );
 
     let joining = TikvServer::builder().join(&ours);
-    let foreign = joining.start_in(theirs.copy_home().unwrap()).await.unwrap();
-    until_logged(&foreign, "to join, start with an empty data directory").await;
+    let foreign = joining.start_in(theirs.copy_home().unwrap());
+    assert_start_fails(
+        foreign.await,
+        &["belongs to cluster", "start with an empty one"],
+    );
+
     assert_serves(&ours, "ours").await;
-    let client = clients::transactional(&foreign).await;
-    assert_eq!(clients::read(&client, "k").await.unwrap(), "theirs");
     ours.stop().await.unwrap();
 }
 
