@@ -3,6 +3,8 @@
 //! They change a past that the log has recorded already. So the log leaves them out, and copies
 //! their keys as after an ingest. A paused log or a new leader would not see a commit below the
 //! global checkpoint. So the store records that one in PD as a gap, unless it can reject it.
+//!
+//! A running watch cannot change its past either, and ends with a reset.
 
 use cluster_control::gap_records::whole_keys;
 use concurrency_manager::CommitFloor;

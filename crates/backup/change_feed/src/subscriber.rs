@@ -350,6 +350,13 @@ impl<E: KvEngine> Subscriber<E> {
                     });
                 }
 
+                if self.gaps == Gaps::Reported
+                    && let Some(gap) = subscription.reset_if_backdated(&applied)
+                {
+                    self.events.push((id, gap));
+                    return;
+                }
+
                 let mut emit = |event| self.events.push((id, event));
                 if let Err(end) = subscription.handle_applied(applied, &mut emit) {
                     self.end(id, end);

@@ -203,6 +203,28 @@ impl<S: Snapshot> Subscription<S> {
         Some(self.uncopied.add(gap, ts.prev()))
     }
 
+    /// Resets a watch if a command commits at a timestamp that the watch has passed. Its consumer
+    /// would take a commit up to the checkpoint for one that it has got before.
+    pub(crate) fn reset_if_backdated(&mut self, applied: &AppliedItem) -> Option<Event> {
+        // `Apply` writes old versions too, and the end of its own gap resets the watch.
+        if self.is_spoiled || !self.kinds.has_transactional() {
+            return None;
+        }
+
+        // A correct client commits up to the checkpoint only under a lock from before it.
+        let floor_of = |start_ts| {
+            let commit_floor = self.tracker.commit_floor(start_ts);
+            self.resolved_ts.max(commit_floor.min(self.checkpoint))
+        };
+
+        let closed_ts = self.tracker.closed_ts;
+        let followed = self.range.as_ref()?;
+        let (range, _) = backdated::split_off(&applied.command, followed, closed_ts, floor_of)?;
+
+        let ts = self.checkpoint.max(closed_ts).next();
+        self.handle_gap(&Gap::at(range, ts), Gaps::Reported)
+    }
+
     pub(crate) fn due_copy(&self) -> Option<RangeRead> {
         self.uncopied
             .due(|range, ts| ts <= self.resolved_ts || ts <= self.resolved_within(range))

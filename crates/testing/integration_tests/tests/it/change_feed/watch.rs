@@ -122,6 +122,29 @@ async fn range_deletion_ends_the_watches_of_its_keys_even_if_they_were_away() {
     assert_eq!(lines_until(&mut elsewhere, after).await.unwrap(), ["m=2"]);
 }
 
+#[test_case::test_case(true; "before its start")]
+#[test_case::test_case(false; "after its start")]
+#[tokio::test]
+async fn commit_in_the_past_of_a_watch_resets_it(is_before_start: bool) {
+    let store = Store::start("").await;
+    let before_start = store.now().await;
+    let mut watch = open_watch(&store.client, "a".., WatchOptions::now()).await;
+    let after_start = store.now().await;
+
+    let passed = commit(&store.client, &[("other", "1")]).await;
+    lines_until(&mut watch, passed).await.unwrap();
+
+    let start_ts = match is_before_start {
+        true => before_start,
+        false => after_start,
+    };
+    lock_key(&store.wire, "slow", start_ts, 60_000).await;
+    commit_lock(&store.wire, "slow", start_ts, start_ts + 1).await;
+
+    let later = commit(&store.client, &[("other", "2")]).await;
+    assert_reset(lines_until(&mut watch, later).await);
+}
+
 #[tokio::test]
 async fn watch_resolves_the_lock_of_a_dead_client() {
     let store = Store::start("").await;
