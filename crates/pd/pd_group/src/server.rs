@@ -62,7 +62,7 @@ pub struct Options<E> {
     pub data_files: DataFiles,
     /// How a `pd-server` writes its files. An embedded server has none: PD checks its store.
     pub protection: Option<Protection>,
-    /// The fingerprint of the master key of a `pd-server`, which `tikv-ctl encryption rotate` reads.
+    /// The fingerprint of the master key of a `pd-server`, for `tikv-ctl encryption rotate`.
     pub master_key: Option<String>,
     /// Called with the reason when the group removes or rejects a running server that has no
     /// [`Host`]. The server has stopped by then.

@@ -232,7 +232,7 @@ impl FileSystem for Files {
             Ok(()) => WriterState::Open,
             // Only a server that has started can free space.
             Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "no space to copy a log file, the log continues in a new one");
+                tracing::warn!(%error, "no space to copy a log file, continuing in a new one");
                 WriterState::Sealed
             }
             Err(error) => return Err(error),
