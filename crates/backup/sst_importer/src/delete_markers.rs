@@ -4,12 +4,15 @@
 //! replicas that have done so. A client stages its file on every replica, and every replica checks
 //! its own records. So the ingest goes ahead only if none of them has such a marker left.
 //!
+//! A lock or rollback record counts as a marker if its last-change pointer leads past the version:
+//! readers follow the pointer until GC has collected that record.
+//!
 //! The check does not depend on the safe point, which may pass a marker before the ingest.
 
 use std::path::Path;
 
 use engine_traits::{Cf, EngineIterator, IterOptions, KvEngine};
-use txn_types::{Key, WriteRef, WriteType};
+use txn_types::{Key, LastChange, TimeStamp, WriteRef, WriteType};
 
 use crate::error::{Error, Result};
 use crate::sst_builder::Target;
@@ -46,9 +49,9 @@ pub(crate) fn check<E: KvEngine>(target: &Target<E>, path: &Path) -> Result<()> 
 
     if is_hidden? {
         return Err(Error::invalid(
-            "a key was deleted after the timestamp of its version in the SST, and would reappear \
-             on each replica that has collected the deletion; load the SST with a new timestamp, \
-             or delete its whole range first",
+            "a key was deleted or locked after the timestamp of its version in the SST, and would \
+             reappear on each replica when GC collects that record; load the SST with a new \
+             timestamp, or delete its whole range first",
         ));
     }
     Ok(())
@@ -57,7 +60,7 @@ pub(crate) fn check<E: KvEngine>(target: &Target<E>, path: &Path) -> Result<()> 
 /// Moves `records` forward to `version`, which has the data prefix, and returns whether it has
 /// passed a delete marker of the same user key.
 fn has_marker_above(records: &mut impl EngineIterator, version: &[u8]) -> Result<bool> {
-    let Ok(user_key) = Key::truncate_ts_for(version) else {
+    let Ok((user_key, commit_ts)) = Key::split_on_ts_for(version) else {
         return Ok(false);
     };
 
@@ -68,7 +71,7 @@ fn has_marker_above(records: &mut impl EngineIterator, version: &[u8]) -> Result
     // The newer versions of a key come first.
     while records.valid() && records.key() < version {
         let record = WriteRef::parse(records.value());
-        let is_marker = record.is_ok_and(|record| record.write_type == WriteType::Delete);
+        let is_marker = record.is_ok_and(|record| hides_until_collected(&record, commit_ts));
 
         if is_marker && Key::is_user_key_eq(records.key(), user_key) && is_encoded(user_key) {
             return Ok(true);
@@ -76,6 +79,19 @@ fn has_marker_above(records: &mut impl EngineIterator, version: &[u8]) -> Result
         records.next()?;
     }
     Ok(false)
+}
+
+/// Returns whether a record above `commit_ts` hides a version there only while GC keeps the record.
+fn hides_until_collected(record: &WriteRef<'_>, commit_ts: TimeStamp) -> bool {
+    match record.write_type {
+        WriteType::Put => false,
+        WriteType::Delete => true,
+        WriteType::Lock | WriteType::Rollback => match record.last_change {
+            LastChange::Unknown => false,
+            LastChange::NotExist => true,
+            LastChange::Exist { ts, .. } => ts < commit_ts,
+        },
+    }
 }
 
 /// A raw value of API V1 may parse as a marker by chance, but its key is not encoded.
@@ -101,6 +117,17 @@ mod tests {
 
     fn record(write_type: WriteType) -> Vec<u8> {
         Write::new(write_type, 1.into(), None).to_bytes()
+    }
+
+    #[test_case(LastChange::Unknown => false)]
+    #[test_case(LastChange::NotExist => true)]
+    #[test_case(LastChange::Exist { ts: TimeStamp::new(9), versions: 1 } => true)]
+    #[test_case(LastChange::Exist { ts: TimeStamp::new(10), versions: 1 } => false)]
+    fn lock_record_hides_the_versions_that_its_pointer_passes(last_change: LastChange) -> bool {
+        let mut lock_record = Write::new(WriteType::Lock, 20.into(), None);
+        lock_record.last_change = last_change;
+
+        hides_until_collected(&lock_record.as_ref(), 10.into())
     }
 
     #[test_case("deleted", 10, BelowMarker::Rejected, false; "below a marker")]
