@@ -80,9 +80,9 @@ fn kinds_for(
                 }
                 Some(KeyKind::Raw) => {
                     return Err(Error::Invalid(format!(
-                        "the column family {name} has raw keys, which no backup can hold; move them \
-                         to the default column family, or leave them out with one backup of only \
-                         transactional keys and one of only raw keys"
+                        "the column family {name} has raw keys, which no backup can hold; move \
+                         them to the default column family, or leave them out with one backup of \
+                         only transactional keys and one of only raw keys"
                     )));
                 }
             }
