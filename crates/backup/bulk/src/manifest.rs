@@ -6,7 +6,7 @@
 use cluster_control::{Contents, KeyspaceDefinition};
 use kvproto::brpb::BackupMeta;
 use serde::{Deserialize, Serialize};
-use txn_types::{KeyRange, RangeSet};
+use txn_types::{KeyRange, RangeSet, overlapping};
 
 use crate::KeyKind;
 use crate::keys::keyspace_id_in;
@@ -213,6 +213,20 @@ impl Section {
         let segments = self.segments.iter();
         let whole = segments.filter(|segment| segment.copy == CopyMode::Whole);
         whole.map(|segment| segment.range.clone()).collect()
+    }
+
+    /// Returns whether this section was copied whole where `earlier` may have had pairs. Some of
+    /// those may be gone, although no file has a deletion for them.
+    pub(crate) fn voids_pairs_of(&self, earlier: &Section) -> bool {
+        let may_have_pairs = |segment: &Segment| {
+            let contents = segment.contents.as_ref();
+            contents.is_none_or(|contents| !contents.total().is_empty())
+        };
+
+        self.copied_whole().ranges().iter().any(|range| {
+            let voided = overlapping(&earlier.segments, |segment| &segment.range, range);
+            voided.iter().any(may_have_pairs)
+        })
     }
 }
 

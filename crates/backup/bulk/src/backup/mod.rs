@@ -333,25 +333,40 @@ impl<'a> Backup<'a> {
         meta.set_backup_size(txn_files.iter().chain(&raw_files).map(File::get_size).sum());
 
         // BR knows one kind of keys in a backup. It gets the raw ones only if there are no others.
-        let has_txn_section = manifest.section(KeyKind::Txn).is_some();
-        match manifest.section(KeyKind::Raw) {
-            Some(raw) if !has_txn_section || (txn_files.is_empty() && !raw_files.is_empty()) => {
+        let has_only_raw_files = txn_files.is_empty() && !raw_files.is_empty();
+        let section_for_br = match manifest.section(KeyKind::Txn) {
+            Some(txn) if !has_only_raw_files => Some(txn),
+            _ => manifest.section(KeyKind::Raw),
+        };
+
+        // BR loads the files of an incremental backup on top of the earlier ones, so it would bring
+        // back the keys that a range deletion or a raw delete has removed.
+        let section_for_br = section_for_br.filter(|section| !self.voids_earlier_pairs(section));
+
+        match section_for_br {
+            Some(section) if section.kind == KeyKind::Txn => {
+                meta.set_is_txn_kv(true);
+                list_files(&mut meta, txn_files, raw_files);
+            }
+            Some(raw) => {
                 meta.set_is_raw_kv(true);
                 meta.mut_raw_ranges().push(raw_range_of(raw));
-                meta.set_files(raw_files.into());
+                list_files(&mut meta, raw_files, txn_files);
             }
-            _ => {
-                meta.set_is_txn_kv(true);
-                meta.set_files(txn_files.into());
-
-                if !raw_files.is_empty() {
-                    let mut other_kind = BackupRange::default();
-                    other_kind.set_files(raw_files.into());
-                    meta.mut_ranges().push(other_kind);
-                }
+            // `br restore txn` rejects any raw backup, and `br restore raw` one without a range.
+            None => {
+                meta.set_is_raw_kv(true);
+                list_files(&mut meta, raw_files, txn_files);
             }
         }
         Ok((meta, manifest))
+    }
+
+    fn voids_earlier_pairs(&self, section: &Section) -> bool {
+        let earlier_manifest = self.earlier.as_ref();
+        let earlier = earlier_manifest.and_then(|manifest| manifest.section(section.kind));
+
+        earlier.is_some_and(|earlier| section.voids_pairs_of(earlier))
     }
 
     fn has_txn_section(&self) -> bool {
@@ -531,6 +546,18 @@ fn check_can_follow(earlier: &StoredBackup, meta: &BackupMeta, manifest: &Manife
 /// Returns whether the source had any key in a completed section.
 fn has_keys(section: &Section, parts: &CopiedParts) -> bool {
     section.has_pairs_in_digests() || parts.files(section.kind).next().is_some()
+}
+
+/// Lists the files of the kind that `meta` names, and those of the other kind where BR ignores
+/// them.
+fn list_files(meta: &mut BackupMeta, main_files: Vec<File>, other_files: Vec<File>) {
+    meta.set_files(main_files.into());
+
+    if !other_files.is_empty() {
+        let mut other_kind = BackupRange::default();
+        other_kind.set_files(other_files.into());
+        meta.mut_ranges().push(other_kind);
+    }
 }
 
 fn raw_range_of(section: &Section) -> RawRange {

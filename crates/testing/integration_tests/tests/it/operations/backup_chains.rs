@@ -1,9 +1,11 @@
 //! What a backup holds: changes that leave no version, both kinds of keys, and old versions.
 
+use kvproto::brpb::BackupMeta;
 use kvproto::import_sstpb::ImportSstClient;
 use kvproto::kvrpcpb::Context;
 use kvproto::pdpb::{GetRegionRequest, GetStoreRequest};
 use kvproto::tikvpb::TikvClient;
+use protobuf::Message as _;
 
 use super::backup::{
     Pairs, V1_TTL, cluster, directory, make_leader, pairs, raw_client, read, read_raw, split,
@@ -303,4 +305,32 @@ fn kept_barrier_outlasts_the_incremental_backups_that_use_it() {
         barriers.any(|barrier| barrier["service_id"] == id),
         "{listing}"
     );
+}
+
+#[test]
+fn br_rejects_an_incremental_backup_that_lacks_the_deletions_of_a_range() {
+    let source = cluster(1, "");
+    let (_dir, dir) = directory();
+    let meta_of = |name: &str| {
+        let bytes = std::fs::read(format!("{dir}/{name}/backupmeta")).unwrap();
+        BackupMeta::parse_from_bytes(&bytes).unwrap()
+    };
+
+    write(&source, &pairs(30, 1));
+    source.run(&format!("backup {dir}/full --keep-barrier 1h"));
+
+    source.run("txn delete key0001");
+    source.run(&format!("backup {dir}/changes --since {dir}/full"));
+    assert!(!meta_of("changes").get_is_raw_kv());
+
+    source.run("unsafe-destroy-range key0010 key0020 --yes");
+    source.run(&format!("backup {dir}/range --since {dir}/changes"));
+
+    // `br restore txn` rejects a raw backup, and `br restore raw` one without a range.
+    let meta = meta_of("range");
+    assert!(meta.get_is_raw_kv() && meta.get_raw_ranges().is_empty());
+
+    let target = cluster(1, "");
+    target.run(&format!("restore {dir}/full {dir}/changes {dir}/range"));
+    assert_eq!(read(&target), read(&source));
 }
