@@ -42,19 +42,28 @@ def wait_for_log(kubelet: Kubelet) -> None:
     wait_until("the log has caught up", has_caught_up)
 
 
-def restore(kubelet: Kubelet, load: Load, before_backup: dict[str, str]) -> None:
-    """Deletes the cluster and its volumes. A new one gets the backup, and then the log."""
+def replace_cluster(kubelet: Kubelet) -> None:
+    """Deletes the cluster and its volumes, and installs an empty one."""
     uninstall(kubelet)
     run("helm", "install", "kv", CHART, "--set", "tls.secretName=kv-tls")
     found_cluster(kubelet)
     wait_until_healthy(kubelet, servers=3)
     ctl(kubelet, "access", "grant", "app", "write")
 
+
+def restore(kubelet: Kubelet, load: Load, before_backup: dict[str, str]) -> None:
+    """Restores the backup into one new cluster, and the log into another."""
+    replace_cluster(kubelet)
     manual.follow(kubelet, "Restoring")
     load.read_back(before_backup)
 
-    from_log = "restore.names={log},restore.toTime=latest,restore.extraArgs={--overwrite}"
-    run("helm", "upgrade", "kv", CHART, "--reuse-values", "--set", from_log)
+    # The new release needs the claim and the key that the manual has named.
+    values = json.loads(run("helm", "get", "values", "kv", "--output=json"))
+    from_log = {**values["restore"], "names": ["log"], "toTime": "latest"}
+
+    replace_cluster(kubelet)
+    settings = f"restore={json.dumps(from_log)}"
+    run("helm", "upgrade", "kv", CHART, "--reuse-values", "--set-json", settings)
     run("kubectl", "create", "job", "restore-log", "--from=cronjob/kv-restore")
     run("kubectl", "wait", "job/restore-log", "--for=condition=complete", "--timeout=1h")
     load.read_back(load.acknowledged())

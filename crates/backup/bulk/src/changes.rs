@@ -1,11 +1,16 @@
 //! Writes changes of single keys as a client does, in batches, and reads them back.
+//!
+//! A batch of transactional keys never replaces what a client has written since the job has looked
+//! at the range. It compares the values at the start of its transaction with those of that time,
+//! and the conflict check of the prewrite covers the rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use client::{Client, RawClient};
+use client::{Client, Gateway, RawClient, TransactionOptions};
 use futures::TryFutureExt as _;
 use runtime::Instant;
+use txn_types::{KeyRange, TimeStamp, successor};
 
 use crate::error::{Attempt, Failure};
 use crate::session::Session;
@@ -40,7 +45,11 @@ struct Batch {
 /// What is done with each batch.
 #[derive(Clone, Copy)]
 pub(crate) enum Pass {
-    Write,
+    /// Fails for a transactional key that a client has changed after `unchanged_since`. The caller
+    /// must hold GC at that timestamp.
+    Write {
+        unchanged_since: TimeStamp,
+    },
     Check,
 }
 
@@ -97,7 +106,9 @@ impl<'a> Batcher<'a> {
         let client = session.client().in_keyspace(batch.keyspace_id);
 
         let verb = session.retry(|| match self.pass {
-            Pass::Write => session.write_batch(&client, batch).map(|()| "wrote"),
+            Pass::Write { unchanged_since } => session
+                .write_batch(&client, batch, unchanged_since)
+                .map(|()| "wrote"),
             Pass::Check => session.check_batch(&client, batch).map(|()| "checked"),
         })?;
         futures::executor::block_on(client.close());
@@ -122,14 +133,28 @@ impl Session<'_> {
             .map(|expires_at| expires_at.saturating_sub(now))
     }
 
-    /// The writes are blind, so a batch whose outcome is unknown can be repeated.
-    fn write_batch(&self, client: &Client, batch: &Batch) -> Attempt<()> {
-        let written = async {
-            if batch.kind == KeyKind::Raw {
-                return self.write_raw(client.raw(), batch).await;
-            }
+    /// A batch whose outcome is unknown can be repeated.
+    fn write_batch(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        unchanged_since: TimeStamp,
+    ) -> Attempt<()> {
+        if batch.kind == KeyKind::Raw {
+            return self.wait(self.write_raw(client.raw(), batch).map_err(failure_of));
+        }
 
-            let mut transaction = client.begin().await?;
+        // A pessimistic transaction would accept a commit between its start and its locks.
+        let begun = client.begin_with(TransactionOptions::optimistic());
+        let mut transaction = self.wait(begun.map_err(failure_of))?;
+        self.require_unchanged(
+            client,
+            batch,
+            unchanged_since,
+            transaction.start_timestamp(),
+        )?;
+
+        let written = async move {
             for Change { key, value, .. } in &batch.changes {
                 match value {
                     Some(value) => transaction.put(key, value.clone()).await?,
@@ -140,6 +165,60 @@ impl Session<'_> {
         };
 
         self.wait(written.map_err(failure_of))
+    }
+
+    /// Fails if a client has changed a key of the batch between two timestamps.
+    fn require_unchanged(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        since: TimeStamp,
+        until: TimeStamp,
+    ) -> Attempt<()> {
+        let earlier = self.read_batch_at(client, batch, since)?;
+        let current = self.read_batch_at(client, batch, until)?;
+
+        // An earlier attempt may have written the new value.
+        let has_other_value = |change: &&Change| {
+            let value = current.get(&change.key);
+            value != earlier.get(&change.key) && value != change.value.as_ref()
+        };
+
+        let changed = Vec::from_iter(batch.changes.iter().filter(has_other_value));
+        let Some((first, last)) = changed.first().zip(changed.last()) else {
+            return Ok(());
+        };
+
+        let gateway = Gateway(self.client().in_keyspace(batch.keyspace_id));
+        let range = KeyRange::new(&first.key, &successor(&last.key));
+        let expired_keys = match self.wait(gateway.keys_expired_between(&range, since, until)) {
+            // Without a role on all keys, an expiry counts as a client's deletion.
+            Err(Failure::Fatal(Error::PermissionDenied(_))) => BTreeSet::new(),
+            result => result?,
+        };
+
+        match changed
+            .iter()
+            .find(|change| !expired_keys.contains(&change.key))
+        {
+            Some(change) => Err(Failure::Fatal(Error::Mismatch(format!(
+                "a client has written the key \"{}\" meanwhile, and its value stays",
+                change.key.escape_ascii()
+            )))),
+            None => Ok(()),
+        }
+    }
+
+    fn read_batch_at(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        ts: TimeStamp,
+    ) -> Attempt<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let keys = batch.changes.iter().map(|change| &change.key);
+        let read = async { client.snapshot_at(ts).await?.batch_get(keys).await };
+
+        self.wait(read.map_err(failure_of))
     }
 
     async fn write_raw(&self, raw: RawClient, batch: &Batch) -> client::Result<()> {

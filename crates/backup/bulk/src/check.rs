@@ -271,7 +271,20 @@ impl Session<'_> {
         ts: TimeStamp,
         renew: &Renew<'_>,
     ) -> Result<Vec<Totals>> {
-        let request = keys.request(ts.into_inner() - 1, ts.into_inner());
+        self.read_changes(keys, ranges, ts.prev(), ts, renew)
+    }
+
+    /// Like [`read_totals`](Self::read_totals), for the last put or deletion of each key that was
+    /// committed after `since`, up to and including `until`.
+    pub(crate) fn read_changes(
+        &self,
+        keys: Keys,
+        ranges: &[KeyRange],
+        since: TimeStamp,
+        until: TimeStamp,
+        renew: &Renew<'_>,
+    ) -> Result<Vec<Totals>> {
+        let request = keys.request(since.into_inner(), until.into_inner());
         let scan = Scan::without_files(self, keys, request, None);
 
         let add = |totals: &mut Totals, part: &Part| totals.add(Totals::of(&part.files));

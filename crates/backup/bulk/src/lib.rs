@@ -7,6 +7,7 @@ mod barrier;
 mod changes;
 mod check;
 mod cluster;
+mod concurrent_writes;
 mod error;
 mod export;
 mod import;

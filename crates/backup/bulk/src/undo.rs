@@ -5,7 +5,8 @@
 //! 2. It compares that with the present, and keeps the differences in the temporary directory.
 //!    Nothing has changed so far.
 //! 3. It writes the differences as a client does. So watches and the log see ordinary commits, and
-//!    the undo can itself be undone.
+//!    the undo can itself be undone. It fails at a transactional key that a client has written
+//!    since step 2.
 //! 4. It reads the range again, and compares it with the past. Keys that it has left as they were
 //!    may have expired meanwhile.
 //!
@@ -75,7 +76,7 @@ pub struct Undo<'a> {
     past_digest: Digest,
     /// The present of step 2.
     compared_at: TimeStamp,
-    /// `None` if the past comes from a log.
+    /// `None` for raw keys.
     preview_hold: Option<PreviewHold<'a>>,
     /// What it will do.
     pub counts: UndoCounts,
@@ -87,6 +88,8 @@ pub struct Undo<'a> {
 struct PreviewHold<'a> {
     cluster: &'a Cluster,
     barrier: Barrier,
+    /// The oldest timestamp at which this undo or its repetition reads.
+    ts: TimeStamp,
 }
 
 impl Drop for PreviewHold<'_> {
@@ -186,6 +189,19 @@ struct Planner<'a, 's> {
 }
 
 impl<'a> Planner<'a, '_> {
+    fn hold_preview(&self, ts: TimeStamp) -> Result<PreviewHold<'a>> {
+        let session = self.session;
+        let id = format!("tikv-ctl-undo-preview-{}", session.timestamp()?);
+
+        let hold = PreviewHold {
+            cluster: session.cluster,
+            barrier: Barrier::new(session, id, self.selection.keyspace_id),
+            ts,
+        };
+        hold.barrier.hold(session, ts)?;
+        Ok(hold)
+    }
+
     fn compare(&self, read_past: impl FnOnce(TakePast<'_>) -> Result<()>) -> Result<Undo<'a>> {
         let session = self.session;
         let compared_at = session.position()?;
@@ -204,6 +220,12 @@ impl<'a> Planner<'a, '_> {
             read_past(&mut |past| comparison.add_past(&past))?;
             comparison.delete_while(|_| true)?;
 
+            // Step 3 reads at this timestamp again, and the reader's barrier is about to end.
+            let preview_hold = match self.options.kind {
+                KeyKind::Txn => Some(self.hold_preview(compared_at)?),
+                KeyKind::Raw => None,
+            };
+
             Ok(Undo {
                 cluster: session.cluster,
                 options: self.options,
@@ -214,7 +236,7 @@ impl<'a> Planner<'a, '_> {
                 past_digest: comparison.past_digest,
                 compared_at,
                 counts: comparison.counts,
-                preview_hold: None,
+                preview_hold,
                 log_name: None,
             })
         })
@@ -229,13 +251,7 @@ impl<'a> Planner<'a, '_> {
         }
         self.selection.require_no_gap_since(ts)?;
 
-        let session = self.session;
-        let id = format!("tikv-ctl-undo-preview-{}", session.timestamp()?);
-        let hold = PreviewHold {
-            cluster: session.cluster,
-            barrier: Barrier::new(session, id, self.selection.keyspace_id),
-        };
-        hold.barrier.hold(session, ts)?;
+        let hold = self.hold_preview(ts)?;
 
         let mut undo = self.compare(|take| {
             self.selection.read(ts, |past| {
@@ -384,10 +400,10 @@ impl<'a> Undo<'a> {
         // This barrier outlasts a failure.
         let barrier = Barrier::new(&session, self.barrier_id(), selection.keyspace_id);
         let preview_hold = self.preview_hold.take();
-        let needs_versions = preview_hold.is_some();
-        let hold_gc = || match needs_versions {
-            true => barrier.hold(&session, self.options.ts),
-            false => Ok(()),
+        let held_ts = preview_hold.as_ref().map(|hold| hold.ts);
+        let hold_gc = || match held_ts {
+            Some(ts) => barrier.hold(&session, ts),
+            None => Ok(()),
         };
         hold_gc()?;
         drop(preview_hold);
@@ -500,7 +516,8 @@ impl<'a> Undo<'a> {
         selection: &Selection<'_>,
         hold_gc: impl Fn() -> Result<()>,
     ) -> Result<()> {
-        let mut batcher = Batcher::new(session, Pass::Write);
+        let unchanged_since = self.compared_at;
+        let mut batcher = Batcher::new(session, Pass::Write { unchanged_since });
         let mut held_at = session.now();
 
         self.differences.for_each(|key, difference| {

@@ -65,13 +65,15 @@ impl<'a> Destination<'a> {
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else {
             return Err(Error::NoKeys);
         };
+
+        // The timestamp precedes the check, so a write that the check misses lies above the import.
+        let began_at = session.position()?;
         if !self.overwrites {
             let range = KeyRange::new(&first.summary().first_key, &last.summary().range().end);
             let skips_txn_values = !self.keys.have_versions();
             session.require_empty(self.keys, &[range], skips_txn_values)?;
         }
 
-        let began_at = session.timestamp()?;
         let barrier_id = format!("tikv-ctl-import-{began_at}");
         let barrier = Barrier::new(session, barrier_id, self.keyspace_id);
 
@@ -133,6 +135,12 @@ impl<'a> Destination<'a> {
             if different.is_empty() {
                 return Ok(check);
             }
+
+            let next_ts = self.session.timestamp()?;
+            let ranges = Vec::from_iter(different.iter().map(|run| run.summary().range()));
+            self.session
+                .require_no_client_commits(&ranges, &[ts, next_ts], renew)?;
+
             let warning = format!(
                 "{} ranges have changed during the import; loading them again",
                 different.len()
@@ -141,7 +149,7 @@ impl<'a> Destination<'a> {
 
             pending = different;
             may_repeat = false;
-            ts = self.session.timestamp()?;
+            ts = next_ts;
         }
     }
 }

@@ -85,14 +85,15 @@ impl<'a> Import<'a> {
         self.sorter.push(key, value).map_err(temporary_file_error)
     }
 
-    /// Loads the pairs. They get one timestamp, but regions are loaded one by one. No transaction
-    /// may use the range meanwhile. Where an overwritten key has expired during the load, its range
-    /// is loaded again with a later timestamp.
+    /// Loads the pairs. They get one timestamp, but regions are loaded one by one. Where an
+    /// overwritten key has expired during the load, its range is loaded again with a later
+    /// timestamp.
     ///
     /// # Errors
     ///
     /// [`NoKeys`](crate::Error::NoKeys) and [`TargetNotEmpty`](crate::Error::TargetNotEmpty) change
     /// nothing. After other errors some pairs may have been loaded.
+    /// [`Mismatch`](crate::Error::Mismatch) if a client has written an imported key meanwhile.
     pub fn run(self) -> Result<ImportSummary> {
         let sorted = self.sorter.finish().map_err(temporary_file_error)?;
 

@@ -3,11 +3,13 @@
 //! 1. It checks the chain and its files, and that the range is empty. Nothing has changed so far.
 //! 2. It creates the missing keyspaces, claims the range in PD, and checks again that it is empty.
 //! 3. If it is resumed, it compares the target with the last backup, to find what is missing.
-//! 4. It loads that. Each backup gets a new timestamp from the target: the old ones could lie ahead
-//!    of its clock, or below a deletion in a range that looks empty. Where neither is the case, the
-//!    files of the full backup are ingested as they are.
+//! 4. It loads that. Each backup gets a new timestamp from the target. The old ones could lie ahead
+//!    of its clock or below a deletion, and would change what a read of the target's past finds.
 //! 5. It compares what a client reads with the last backup, and repeats step 4 once for the ranges
 //!    that differ.
+//!
+//! Neither a resumed nor a repeated load replaces what a client has written meanwhile.
+//! [`crate::concurrent_writes`] has the argument.
 
 mod download;
 mod keyspaces;
@@ -25,7 +27,7 @@ use external_storage::sha256;
 use kvproto::brpb::File;
 use parking_lot::Mutex;
 use protobuf::Message as _;
-use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
+use txn_types::{KeyRange, RAW_TS_AGE_MAX, RangeSet, TimeStamp, overlapping};
 
 use self::keyspaces::KeyspaceIds;
 pub use self::point::{PointRestore, PointRestoreSummary};
@@ -46,7 +48,8 @@ const LOADS_MAX: usize = 2;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// Restores although the range has keys. Those that no backup of the chain has stay.
+    /// Restores although the range has keys. Those that no backup of the chain has stay. A
+    /// [`PointRestore`] ignores this.
     pub overwrites: bool,
     /// Checks only that the files exist. A damaged one then stops the restore halfway.
     pub skips_verification: bool,
@@ -56,9 +59,8 @@ pub struct RestoreOptions {
     /// Restores keys under the keyspace ids that they had, whichever names those have in the
     /// target, and creates no keyspace. A backup that records no names needs this.
     pub keeps_keyspace_ids: bool,
-    /// Rewrites every file, so that all pairs get new timestamps and the target's block size.
-    /// Otherwise the files of the full backup are ingested as they are where that is safe, which is
-    /// twice as fast.
+    /// Also rewrites the files of raw keys under API V1, so that they get the target's block size.
+    /// Those have no timestamps, and are otherwise ingested as they are, which is twice as fast.
     pub rewrites_all_files: bool,
     /// Restores a time at which a log is incomplete for the keys of a range deletion or an ingest.
     /// Those may be out of date, and a warning names them. All others are exact.
@@ -90,6 +92,8 @@ pub struct Restore<'a> {
     id: String,
     record: Mutex<Record>,
     is_resumed: bool,
+    /// Those of this run. The record has what an interrupted run has begun with.
+    options: RestoreOptions,
     empty_kinds: EmptyKinds,
 }
 
@@ -147,6 +151,7 @@ impl<'a> Restore<'a> {
         if let Some(record) = replaying.filter(|_| !options.overwrites) {
             new_record.overwrites = true;
             new_record.replays_until = record.replays_until;
+            new_record.timestamps = record.timestamps;
         }
 
         // A restore that has loaded nothing starts anew, because any key in the range is a
@@ -156,13 +161,6 @@ impl<'a> Restore<'a> {
         };
         let interrupted = interrupted.filter(can_resume);
 
-        let may_have_kept = |record: &Record| !record.rewrites_all_files && !record.overwrites;
-        if options.rewrites_all_files && interrupted.as_ref().is_some_and(may_have_kept) {
-            return Err(Error::Invalid(
-                "the interrupted restore has not asked for new timestamps".to_owned(),
-            ));
-        }
-
         let restore = Restore {
             session,
             chain,
@@ -170,6 +168,7 @@ impl<'a> Restore<'a> {
             keyspace_ids,
             id,
             is_resumed: interrupted.is_some(),
+            options: options.clone(),
             empty_kinds,
             record: Mutex::new(interrupted.unwrap_or(new_record)),
         };
@@ -268,21 +267,53 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Restores the chain. No client may use the range meanwhile.
+    /// Restores the chain.
     ///
     /// # Errors
     ///
-    /// [`Error::Mismatch`] if a range still differs from the backup after it was loaded again.
+    /// [`Error::Mismatch`] if a client has written to the range, or if a range still differs from
+    /// the backup after it was loaded again.
     /// After any error the restore can be resumed, or [abandoned](Cluster::abandon_restores).
     pub fn run(mut self) -> Result<RestoreSummary> {
-        let summary = self.load()?;
+        let timestamps = self.new_timestamps()?;
+        let summary = self.load(&timestamps)?;
 
         record::end(&self.session, &self.id)?;
         Ok(summary)
     }
 
-    /// Steps 2 to 5. The record stays.
-    fn load(&mut self) -> Result<RestoreSummary> {
+    /// Returns a timestamp for each backup, below those of all writes that begin afterwards.
+    fn new_timestamps(&self) -> Result<Vec<TimeStamp>> {
+        let timestamps = self.chain.iter().map(|_| self.session.timestamp());
+        let timestamps = timestamps.collect::<Result<Vec<TimeStamp>>>()?;
+
+        // A raw write may get a timestamp that its store has cached.
+        self.session.sleep(RAW_TS_AGE_MAX);
+        Ok(timestamps)
+    }
+
+    /// Saves the timestamps of a load before it begins. A resumed restore must know of every
+    /// timestamp that any data has.
+    fn save_timestamps(&self, timestamps: &[TimeStamp]) -> Result<()> {
+        let numbers = timestamps.iter().map(|ts| ts.into_inner());
+        self.record.lock().timestamps.extend(numbers);
+
+        self.renew(timestamps[0])
+    }
+
+    /// Returns the timestamps of all loads so far, of earlier runs too, in ascending order.
+    fn saved_timestamps(&self) -> Vec<TimeStamp> {
+        let record = self.record.lock();
+        record
+            .timestamps
+            .iter()
+            .copied()
+            .map(TimeStamp::new)
+            .collect()
+    }
+
+    /// Steps 2 to 5, with `timestamps` for the first load. The record stays.
+    fn load(&mut self, timestamps: &[TimeStamp]) -> Result<RestoreSummary> {
         if self.is_resumed {
             let notice = "resuming the restore; it loads the ranges that differ from the backup";
             self.session.monitor().notice(notice);
@@ -291,12 +322,12 @@ impl<'a> Restore<'a> {
         let created_keyspaces =
             keyspaces::create_missing(&self.session, &self.zones, &mut self.keyspace_ids)?;
 
-        let began_at = self.session.timestamp()?;
-        self.claim_range(began_at)?;
+        self.claim_range(timestamps[0])?;
+        self.save_timestamps(timestamps)?;
 
         let mut check = Check::default();
         for section in self.sections() {
-            self.restore_section(section, began_at, &mut check)?;
+            self.restore_section(section, timestamps, &mut check)?;
         }
 
         Ok(RestoreSummary {
@@ -337,8 +368,11 @@ impl<'a> Restore<'a> {
         totals
     }
 
+    /// Renews the record and the GC barrier. The barrier stays below the first load of any run, so
+    /// that the commits of clients since then can still be found.
     fn renew(&self, began_at: TimeStamp) -> Result<()> {
-        record::barrier_of(&self.session, &self.id).hold(&self.session, began_at)?;
+        let first_ts = self.saved_timestamps().first().copied().unwrap_or(began_at);
+        record::barrier_of(&self.session, &self.id).hold(&self.session, first_ts.prev())?;
 
         let record = self.record.lock().clone();
         record.save(&self.session, &self.id)
@@ -347,7 +381,7 @@ impl<'a> Restore<'a> {
     fn restore_section(
         &self,
         section: &Section,
-        began_at: TimeStamp,
+        first_timestamps: &[TimeStamp],
         check: &mut Check,
     ) -> Result<()> {
         let keys = self.session.cluster.keys(section.kind)?;
@@ -361,8 +395,8 @@ impl<'a> Restore<'a> {
                 true => OtherKeys::beside(keys),
                 false => OtherKeys::None,
             },
-            rewrites_all_files: record.rewrites_all_files,
-            renew: &|| self.renew(began_at),
+            rewrites_all_files: self.options.rewrites_all_files,
+            renew: &|| self.renew(first_timestamps[0]),
         };
 
         let zones = self.placed_zones(section);
@@ -379,12 +413,17 @@ impl<'a> Restore<'a> {
             let compared = pending.into_iter().zip(verdicts);
             let unequal = compared.filter(|(_, verdict)| *verdict != Some(Verdict::Equal));
             pending = unequal.map(|(unit, _)| unit).collect();
+
+            if !self.options.overwrites {
+                target.require_no_client_writes(&pending, &self.saved_timestamps())?;
+            }
         }
 
+        let mut timestamps = first_timestamps.to_vec();
         for loads in 1..=LOADS_MAX {
             let mut different = Vec::new();
 
-            for (unit, verdict) in self.load_and_compare(&target, pending)? {
+            for (unit, verdict) in self.load_and_compare(&target, pending, &timestamps)? {
                 match verdict {
                     Verdict::Equal => {}
                     Verdict::Unproven(caveat) => check.add(caveat),
@@ -398,6 +437,12 @@ impl<'a> Restore<'a> {
             if different.is_empty() {
                 break;
             }
+
+            timestamps = self.new_timestamps()?;
+            let own_timestamps = [first_timestamps, timestamps.as_slice()].concat();
+            target.require_no_client_writes(&different, &own_timestamps)?;
+            self.save_timestamps(&timestamps)?;
+
             let warning = format!(
                 "{} ranges differ from the backup; loading them again",
                 different.len()
@@ -412,21 +457,11 @@ impl<'a> Restore<'a> {
         &self,
         target: &Target<'_>,
         units: Vec<Unit<'u>>,
+        timestamps: &[TimeStamp],
     ) -> Result<Vec<(Unit<'u>, Verdict)>> {
-        let timestamps = self.chain.iter().map(|_| self.session.timestamp());
-        let timestamps = timestamps.collect::<Result<Vec<TimeStamp>>>()?;
+        target.load(&units, timestamps)?;
 
-        // A resumed restore must know of every timestamp that any data has.
-        let written_at = {
-            let mut record = self.record.lock();
-            record
-                .timestamps
-                .extend(timestamps.iter().map(|ts| ts.into_inner()));
-            record.timestamps.clone()
-        };
-        (target.renew)()?;
-        target.load(&units, &timestamps)?;
-
+        let written_at = self.record.lock().timestamps.clone();
         let verdicts = target.compare(&units, &written_at)?;
         let mut compared = Vec::new();
         let mut without_digest = Vec::new();
@@ -437,7 +472,7 @@ impl<'a> Restore<'a> {
             }
         }
 
-        let verdicts = target.compare_files(&without_digest, &timestamps)?;
+        let verdicts = target.compare_files(&without_digest, timestamps)?;
         compared.extend(without_digest.into_iter().zip(verdicts));
         Ok(compared)
     }

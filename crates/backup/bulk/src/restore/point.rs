@@ -7,9 +7,10 @@
 //! 3. It restores the base.
 //! 4. It writes the last change of each key as a client does, so above all versions of the base and
 //!    whatever GC does meanwhile.
-//! 5. It reads all those keys back.
+//! 5. It reads all those keys back, and checks that no client has committed since step 3.
 //!
-//! The record in PD lasts until the end, and lets the same restore resume at step 3.
+//! The record in PD lasts until the end, and lets the same restore resume at step 3. A
+//! resumed restore first checks that the commits since its last base are its own.
 
 use api_version::ApiVersion;
 use txn_types::{KeyRange, RangeSet, TimeStamp};
@@ -24,7 +25,7 @@ use crate::log::fold::Folded;
 use crate::log::past::Past;
 use crate::log::stored::StoredLog;
 use crate::session::Session;
-use crate::{Cluster, Error, Location, LogComparison, Result};
+use crate::{Cluster, Error, KeyKind, Location, LogComparison, Result, Totals};
 
 /// The description of a finished restore to a point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +70,8 @@ impl<'a> PointRestore<'a> {
     /// # Errors
     ///
     /// [`Error::Invalid`], with the times that are available, if the log cannot restore `ts`. And
-    /// the errors of [`Restore::prepare`].
+    /// the errors of [`Restore::prepare`]. The target must be empty whatever the options say,
+    /// because its keys from after `ts` would stay. [`Undo`](crate::Undo) removes those too.
     pub fn prepare(
         cluster: &'a Cluster,
         from: &Location,
@@ -79,10 +81,15 @@ impl<'a> PointRestore<'a> {
         let session = Session::new(cluster);
         let monitor = &cluster.monitor;
 
+        let options = RestoreOptions {
+            overwrites: false,
+            ..options.clone()
+        };
+
         let log = StoredLog::open(&session.storages, from, monitor)?;
         let ts = log.resolve_time(ts);
         let restore = log.with_past(&session.storages, monitor, ts, |past| {
-            PointRestore::of_past(cluster, past, ts, options)
+            PointRestore::of_past(cluster, past, ts, &options)
         })?;
 
         if let Err(damage) = log.require_whole() {
@@ -146,7 +153,7 @@ impl<'a> PointRestore<'a> {
         self.ts
     }
 
-    /// Restores. No client may use the range meanwhile.
+    /// Restores the base, and replays the log.
     ///
     /// # Errors
     ///
@@ -155,11 +162,20 @@ impl<'a> PointRestore<'a> {
         self.base.require_no_other_run()?;
         self.claim_time()?;
 
-        let base = self.base.load()?;
+        let timestamps = self.base.new_timestamps()?;
+        let resumes_replay = self.base.record.lock().replays_until.is_some();
+        if resumes_replay {
+            self.require_only_own_commits()?;
+        }
+
+        let base = self.base.load(&timestamps)?;
         self.base.record.lock().replays_until = Some(self.ts.into_inner());
 
-        let changed_keys = self.replay(Pass::Write)?;
+        let unchanged_since = self.base_loaded_at()?;
+        let changed_keys = self.replay(Pass::Write { unchanged_since })?;
         self.replay(Pass::Check)?;
+        self.require_only_own_commits()?;
+
         record::end(&self.base.session, &self.base.id)?;
 
         Ok(PointRestoreSummary {
@@ -210,18 +226,78 @@ impl<'a> PointRestore<'a> {
         }
     }
 
+    /// Returns the timestamp of the last load of the base.
+    fn base_loaded_at(&self) -> Result<TimeStamp> {
+        let last = self.base.saved_timestamps().pop();
+
+        // An earlier version did not keep the timestamps when it resumed a replay.
+        last.ok_or_else(|| {
+            Error::Invalid("the interrupted restore cannot be resumed; abandon it".to_owned())
+        })
+    }
+
+    /// Fails unless all commits in the range since the last load of the base are the replay's. The
+    /// replay commits in key order, so wherever it has stopped, they are its first changes.
+    fn require_only_own_commits(&self) -> Result<()> {
+        let session = &self.base.session;
+        let mut sections = self.base.sections().into_iter();
+        let Some(section) = sections.find(|section| section.kind == KeyKind::Txn) else {
+            return Ok(());
+        };
+
+        let keys = session.cluster.keys(KeyKind::Txn)?;
+        let ranges = self.base.target_ranges(section);
+        let since = self.base_loaded_at()?;
+        let now = session.timestamp()?;
+        let renew = || self.base.renew(since);
+
+        let mut committed = Totals::default();
+        for totals in session.read_changes(keys, &ranges, since, now, &renew)? {
+            committed.add(totals);
+        }
+
+        let mut replayed = Totals::default();
+        let mut is_explained = committed == replayed;
+        self.for_each_change(|keyspace_id, change| {
+            if change.kind == KeyKind::Txn {
+                let value = change.value.unwrap_or_default();
+                replayed.add_pair(&keys.prefix(keyspace_id), &change.key, &value);
+                is_explained |= committed == replayed;
+            }
+            Ok(())
+        })?;
+
+        if !is_explained {
+            let reason = "a client has written to the range during the restore";
+            return Err(Error::Mismatch(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Writes or checks all changes, and returns their number.
     fn replay(&self, pass: Pass) -> Result<u64> {
         let session = &self.base.session;
         let mut batcher = Batcher::new(session, pass);
         let mut renew_at = session.now();
 
-        self.folded.for_each(|mut change| {
+        self.for_each_change(|keyspace_id, change| {
             if session.now() >= renew_at {
                 self.base.renew(session.timestamp()?)?;
                 renew_at = session.now() + RESUME_TIME / 4;
             }
 
+            batcher.push(keyspace_id, change)
+        })?;
+        batcher.finish()
+    }
+
+    /// Passes each change of this restore to `visit`, with its keyspace in the target. Its key has
+    /// no prefix.
+    fn for_each_change(
+        &self,
+        mut visit: impl FnMut(Option<u32>, Change) -> Result<()>,
+    ) -> Result<()> {
+        self.folded.for_each(|mut change| {
             let Some(zone) = self.zone_of(&change)? else {
                 return Ok(());
             };
@@ -233,8 +309,7 @@ impl<'a> PointRestore<'a> {
 
             let keyspace = zone.keyspace.as_ref();
             let named_id = keyspace.and_then(|keyspace| self.base.keyspace_ids.get(&keyspace.name));
-            batcher.push(named_id.copied().or(source_id), change)
-        })?;
-        batcher.finish()
+            visit(named_id.copied().or(source_id), change)
+        })
     }
 }

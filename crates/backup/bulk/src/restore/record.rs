@@ -33,9 +33,6 @@ pub(super) struct Record {
     pub(super) timestamps: Vec<u64>,
     /// Whether the range may have had keys when the restore began.
     pub(super) overwrites: bool,
-    /// Whether the restore began with [`RestoreOptions::rewrites_all_files`].
-    #[serde(default)]
-    pub(super) rewrites_all_files: bool,
     /// The time of a restore from a log.
     #[serde(default)]
     pub(super) restores_until: Option<u64>,
@@ -51,7 +48,6 @@ impl Record {
     pub(super) fn new(options: &RestoreOptions) -> Record {
         Record {
             overwrites: options.overwrites,
-            rewrites_all_files: options.rewrites_all_files,
             ..Record::default()
         }
     }

@@ -2,26 +2,25 @@
 //!
 //! The unit is a segment of that backup. It is compared by its digest, and loaded from every backup
 //! back to the last one that has copied it whole. Each backup has its own timestamp, so the order
-//! of the loads does not matter. The files of the full backup may keep their older timestamps
-//! instead, which spares their rewrite.
+//! of the loads does not matter. Raw keys of API V1 have no timestamps, so the files of their full
+//! backup may be ingested as they are, which spares their rewrite.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api_version::ApiVersion;
 use cluster_control::{Contents, DigestRequest};
 use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
 
 use super::download::Download;
 use super::turns::Turns;
 use super::zones::Rewrite;
-use crate::check::{OtherKeys, TotalsComparison, Verdict};
+use crate::check::{OtherKeys, TotalsComparison, Verdict, mismatch};
 use crate::ingest::{Loader, REGION_BYTES};
 use crate::keys::Keys;
 use crate::manifest::{CopyMode, Section};
 use crate::session::Session;
 use crate::stored::{FileGroup, StoredBackup};
 use crate::workers::{Phase, Renew};
-use crate::{KeyKind, Result, Totals};
+use crate::{Error, KeyKind, Result, Totals};
 
 /// A segment of the last backup, with its place in the target.
 #[derive(Clone, Debug)]
@@ -63,8 +62,6 @@ impl Load<'_> {
         }
     }
 
-    /// An incremental backup always gets a new timestamp. With its old one, it would lie below a
-    /// full backup that has had to be rewritten.
     fn is_whole_file_of_full_backup(&self) -> bool {
         self.backup_index == 0 && !self.rewrite.changes_keys() && self.target == self.group.range
     }
@@ -91,7 +88,7 @@ impl Target<'_> {
             loader.split_at(self.keys, &region_starts(&loads))?;
         }
 
-        let keeps_timestamps = self.may_keep_timestamps(timestamps[0]);
+        let keeps_files = self.may_keep_files();
         let turns = Turns::new(loads.iter().map(|load| &load.target).collect());
         let phase = Phase::of_loads("restore", self.renew);
 
@@ -100,7 +97,7 @@ impl Target<'_> {
             let load = &loads[turn.index];
 
             // A replica declines the files of the full backup once it has those of a later one.
-            if keeps_timestamps {
+            if keeps_files {
                 turn.wait();
             }
 
@@ -113,7 +110,7 @@ impl Target<'_> {
                 ts: timestamps[load.backup_index],
             };
 
-            match keeps_timestamps && load.is_whole_file_of_full_backup() {
+            match keeps_files && load.is_whole_file_of_full_backup() {
                 true => download.load_unchanged(&loader, &load.target)?,
                 false => download.load_rewritten(&loader, &load.target)?,
             }
@@ -129,24 +126,39 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Returns whether the versions of the full backup may keep their timestamps, as far as that
-    /// does not depend on the replica. `now` is a timestamp of the target.
-    fn may_keep_timestamps(&self, now: TimeStamp) -> bool {
-        let no_version_is_in_the_future = match self.keys.kind {
-            KeyKind::Txn => self.chain[0].meta.get_end_version() < now.into_inner(),
-            // Only under API V2 do raw keys have timestamps. They may lie above the backup's.
-            KeyKind::Raw => self.keys.api_version != ApiVersion::V2,
-        };
-
-        // With `overwrites`, or without digests, the restored pairs are found by their timestamps.
-        let mut segments = self.section.segments.iter();
-        let compares_all_pairs =
-            self.others == OtherKeys::None && segments.all(|segment| segment.contents.is_some());
-
-        no_version_is_in_the_future
-            && compares_all_pairs
+    /// Returns whether the files of the full backup may be ingested as they are, as far as that
+    /// does not depend on the replica.
+    fn may_keep_files(&self) -> bool {
+        // A version with its old timestamp would appear in reads of the target's past.
+        !self.keys.have_versions()
+            && self.others == OtherKeys::None
             && !self.rewrites_all_files
             && self.session.cluster.stages_unchanged_files()
+    }
+
+    /// Fails if another load of `units` could replace a client's write. `own_timestamps` are those
+    /// of the earlier loads and of the next one.
+    pub(super) fn require_no_client_writes(
+        &self,
+        units: &[Unit<'_>],
+        own_timestamps: &[TimeStamp],
+    ) -> Result<()> {
+        let session = self.session;
+        let ranges: Vec<KeyRange> = units.iter().map(Unit::target).collect();
+
+        if self.keys.kind == KeyKind::Txn {
+            return session.require_no_client_commits(&ranges, own_timestamps, self.renew);
+        }
+
+        // The stores cannot list the changes of raw keys, so any raw pair may be a client's.
+        match session.require_empty(self.keys, &ranges, self.section.skips_txn_values) {
+            Err(Error::TargetNotEmpty) => Err(mismatch(
+                self.keys,
+                &self.section.range,
+                "it has pairs that a client may have written",
+            )),
+            result => result,
+        }
     }
 
     /// Under API V1, transactional clients fail on a region boundary that is a raw key.

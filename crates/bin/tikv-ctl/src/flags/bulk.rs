@@ -21,16 +21,18 @@ pub(crate) enum BulkCommand {
     Log(LogOp),
     /// Restore a backup, and the incremental backups on top of it
     ///
-    /// It creates the keyspaces that the cluster lacks, and matches the others by name. No client
-    /// may use the restored range meanwhile. After an interruption, the same command resumes.
+    /// It creates the keyspaces that the cluster lacks, and matches the others by name. It fails if
+    /// a client writes a restored key meanwhile; stop raw writers first. After an interruption, the
+    /// same command resumes.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
     /// Return a prefix, a range or a keyspace of the running cluster to a past time
     ///
     /// It shows how many keys it will add, change and delete, and asks before it writes. The past
     /// comes from the versions that GC has kept, or else from the running log. It touches no other
-    /// key, and writes in several transactions: stop the writers of the range first. After an
-    /// interruption, repeat it with the timestamp that it has shown.
+    /// key, and writes in several transactions. It fails if a client writes to the range meanwhile;
+    /// stop raw writers first. After an interruption, repeat it with the timestamp that it has
+    /// shown.
     #[command(after_help = UNDO_EXAMPLES)]
     Undo(UndoArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
@@ -201,7 +203,7 @@ pub(crate) struct RestoreArgs {
     /// Restore a time at which the log is incomplete for a deleted or ingested range, and name it
     #[arg(long, requires = "to_time")]
     pub(crate) allow_gaps: bool,
-    /// Restore although the range has data; keys that none of the backups has stay
+    /// Restore although the range has data; keys that no backup has stay. No effect with --to-time
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// Check only that the files exist; a damaged one then stops the restore halfway
@@ -213,7 +215,7 @@ pub(crate) struct RestoreArgs {
     /// Keep the keyspace id of each key, whichever name it has in this cluster
     #[arg(long, conflicts_with = "from_keyspace")]
     pub(crate) keep_keyspace_ids: bool,
-    /// Rewrite every file, so that a read at a time before the restore finds none of its pairs
+    /// Also rewrite the files of raw keys under API V1; all other pairs always get new timestamps
     #[arg(long)]
     pub(crate) new_timestamps: bool,
     /// Give up all unfinished restores; the data that they have loaded stays

@@ -1,53 +1,166 @@
-//! Jobs of the `bulk` crate on a single node. A test interrupts a job between two of its phases,
-//! so the result does not depend on timing.
+//! Jobs of the `bulk` crate on a single node. A test interrupts a job between two of its phases, or
+//! writes between them, so the result does not depend on timing.
 
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bulk::{
-    Backup, BackupOptions, Cluster, Error, Event, KeyRange, Location, LogOptions, Monitor, Restore,
-    RestoreOptions,
+    AscendingImport, Backup, BackupOptions, Cluster, Error, Event, ImportOptions, KeyKind,
+    KeyRange, Location, LogOptions, Monitor, Order, Restore, RestoreOptions, Undo, UndoOptions,
+    Visit,
 };
 use client::Client;
 use futures::executor::block_on;
 use server::Node;
+use tempfile::TempDir;
+use test_case::test_case;
 
 use crate::fixture::{config, start, stop};
 
 const KEY: &str = "k";
 const VALUE: &str = "v";
+const CLIENT_VALUE: &str = "of a client";
 
 /// A prepared restore checks again that its range is empty, and then loads it.
+const PHASES_UNTIL_CHECKED: usize = 1;
 const PHASES_UNTIL_LOADED: usize = 2;
 
-/// Interrupts the jobs that use its monitor.
+/// Runs an action when a job that uses its monitor has ended a number of phases.
 #[derive(Default)]
-struct Interrupter {
-    /// Zero unless an interruption is planned.
+struct PhaseTrigger {
+    /// Zero unless the action is planned.
     phases_left: Arc<AtomicUsize>,
 }
 
-impl Interrupter {
-    fn monitor(&self) -> Monitor {
+impl PhaseTrigger {
+    fn monitor(&self, action: impl Fn() + Send + Sync + 'static) -> Monitor {
         let phases_left = Arc::clone(&self.phases_left);
-        let should_stop = Arc::new(AtomicBool::new(false));
-        let monitor = Monitor::new().stop_when(Arc::clone(&should_stop));
 
-        monitor.on_event(move |event| {
+        Monitor::new().on_event(move |event| {
             let count_down = |left: usize| left.checked_sub(1);
 
             if event == Event::PhaseEnded
                 && phases_left.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down) == Ok(1)
             {
-                should_stop.store(true, Ordering::Relaxed);
+                action();
             }
         })
     }
 
-    fn interrupt_after_phases(&self, count: usize) {
+    /// Returns a monitor whose action interrupts the job.
+    fn interrupting_monitor(&self) -> Monitor {
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&should_stop);
+
+        self.monitor(move || flag.store(true, Ordering::Relaxed))
+            .stop_when(should_stop)
+    }
+
+    fn fire_after_phases(&self, count: usize) {
         self.phases_left.store(count, Ordering::Relaxed);
+    }
+}
+
+/// A directory for one backup or log.
+struct Destination(TempDir);
+
+impl Destination {
+    fn new() -> Destination {
+        Destination(tempfile::tempdir().unwrap())
+    }
+
+    /// Returns a complete backup of [`KEY`], whose source is gone.
+    fn with_backup() -> Destination {
+        let destination = Destination::new();
+
+        let source = TestNode::with_one_key();
+        source.back_up(&destination, Monitor::new()).unwrap();
+        source.stop();
+
+        destination
+    }
+
+    fn location(&self) -> Location {
+        Location::new(self.0.path().to_str().unwrap())
+    }
+
+    fn path_of(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn prepare_backup<'a>(&self, cluster: &'a Cluster) -> Backup<'a> {
+        Backup::prepare(cluster, &self.location(), &BackupOptions::default()).unwrap()
+    }
+
+    fn prepare_restore<'a>(&self, cluster: &'a Cluster) -> Restore<'a> {
+        Restore::prepare(cluster, &[self.location()], &RestoreOptions::default()).unwrap()
+    }
+
+    fn verify(&self) -> bulk::Result<bulk::BackupSummary> {
+        bulk::verify(&self.location(), &Monitor::new())
+    }
+}
+
+/// A running node with its data directory, a client and a connection for jobs.
+struct TestNode {
+    cluster: Cluster,
+    client: Client,
+    node: Node,
+    _data_dir: TempDir,
+}
+
+impl TestNode {
+    fn of(node: Node, data_dir: TempDir) -> TestNode {
+        TestNode {
+            cluster: Cluster::connect(client_config(&node), Monitor::new()).unwrap(),
+            client: block_on(Client::connect_with(client_config(&node))).unwrap(),
+            node,
+            _data_dir: data_dir,
+        }
+    }
+
+    fn empty() -> TestNode {
+        let data_dir = tempfile::tempdir().unwrap();
+        TestNode::of(start(data_dir.path()), data_dir)
+    }
+
+    fn with_one_key() -> TestNode {
+        let node = TestNode::empty();
+        put(&node.client, VALUE);
+        node
+    }
+
+    fn connect(&self, monitor: Monitor) -> Cluster {
+        Cluster::connect(client_config(&self.node), monitor).unwrap()
+    }
+
+    fn back_up(&self, destination: &Destination, monitor: Monitor) -> bulk::Result<()> {
+        let cluster = self.connect(monitor);
+        destination.prepare_backup(&cluster).run().map(drop)
+    }
+
+    /// Runs a restore that loads its keys, and stops before it compares the checksums.
+    fn interrupt_restore(&self, backup: &Destination) {
+        let trigger = PhaseTrigger::default();
+        let cluster = self.connect(trigger.interrupting_monitor());
+        let restore = backup.prepare_restore(&cluster);
+
+        trigger.fire_after_phases(PHASES_UNTIL_LOADED);
+        assert_eq!(restore.run(), Err(Error::Interrupted));
+    }
+
+    /// Returns the value of [`KEY`].
+    fn value(&self) -> Option<String> {
+        let value = block_on(self.client.get(KEY)).unwrap();
+        value.map(|bytes| String::from_utf8(bytes).unwrap())
+    }
+
+    fn stop(self) {
+        drop(self.cluster);
+        block_on(self.client.close());
+        stop(self.node);
     }
 }
 
@@ -55,134 +168,144 @@ fn client_config(node: &Node) -> client::Config {
     client::Config::new(&node.addrs().pd.join(","))
 }
 
-fn connect(node: &Node, monitor: Monitor) -> Cluster {
-    Cluster::connect(client_config(node), monitor).unwrap()
-}
-
-fn start_with_one_key(data_dir: &Path) -> Node {
-    let node = start(data_dir);
-
-    let client = block_on(Client::connect_with(client_config(&node))).unwrap();
-    block_on(client.transact(async |txn| txn.put(KEY, VALUE).await)).unwrap();
-    block_on(client.close());
-
-    node
-}
-
-fn back_up(node: &Node, location: &Location, monitor: Monitor) -> bulk::Result<()> {
-    let cluster = connect(node, monitor);
-    Backup::prepare(&cluster, location, &BackupOptions::default())?.run()?;
-    Ok(())
+fn put(client: &Client, value: &'static str) {
+    block_on(client.transact(async |txn| txn.put(KEY, value).await)).unwrap();
 }
 
 #[test]
 fn resumed_backup_copies_a_range_again_if_its_file_is_missing() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
+    let source = TestNode::with_one_key();
+    let destination = Destination::new();
 
     // The backup copies the transactional keys, and stops before the raw ones.
-    let interrupter = Interrupter::default();
-    interrupter.interrupt_after_phases(1);
-    let result = back_up(&node, &location, interrupter.monitor());
+    let trigger = PhaseTrigger::default();
+    trigger.fire_after_phases(1);
+    let result = source.back_up(&destination, trigger.interrupting_monitor());
     assert_eq!(result, Err(Error::Interrupted));
 
     // The SSTs of each store are in a directory that is named after its id.
-    let store_id = node.identity().store_id;
-    fs::remove_dir_all(backup_dir.path().join(store_id.to_string())).unwrap();
+    let store_id = source.node.identity().store_id;
+    fs::remove_dir_all(destination.path_of(&store_id.to_string())).unwrap();
 
-    back_up(&node, &location, Monitor::new()).unwrap();
-    bulk::verify(&location, &Monitor::new()).unwrap();
+    source.back_up(&destination, Monitor::new()).unwrap();
+    destination.verify().unwrap();
 
-    stop(node);
+    source.stop();
+}
+
+#[test_case(PHASES_UNTIL_CHECKED; "before the ingest")]
+#[test_case(PHASES_UNTIL_LOADED; "after the ingest")]
+fn restore_keeps_the_write_of_a_client_and_fails(phases: usize) {
+    let backup = Destination::with_backup();
+    let target = TestNode::empty();
+
+    let trigger = PhaseTrigger::default();
+    let client = target.client.clone();
+    let cluster = target.connect(trigger.monitor(move || put(&client, CLIENT_VALUE)));
+    let restore = backup.prepare_restore(&cluster);
+
+    trigger.fire_after_phases(phases);
+    std::assert_matches!(restore.run(), Err(Error::Mismatch(_)));
+    assert_eq!(target.value().as_deref(), Some(CLIENT_VALUE));
+
+    drop(cluster);
+    target.stop();
 }
 
 #[test]
-fn resumed_restore_loads_a_key_that_a_client_has_deleted_meanwhile() {
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
+fn resumed_restore_loads_a_key_that_a_client_has_deleted_only_on_request() {
+    let backup = Destination::with_backup();
+    let target = TestNode::empty();
 
-    let source_dir = tempfile::tempdir().unwrap();
-    let source = start_with_one_key(source_dir.path());
-    back_up(&source, &location, Monitor::new()).unwrap();
-    stop(source);
+    target.interrupt_restore(&backup);
+    assert_eq!(target.value().as_deref(), Some(VALUE));
+    block_on(target.client.transact(async |txn| txn.delete(KEY).await)).unwrap();
 
-    let target_dir = tempfile::tempdir().unwrap();
-    let target = start(target_dir.path());
-    let chain = [location];
-    let options = RestoreOptions::default();
+    let resumed = backup.prepare_restore(&target.cluster).run();
+    std::assert_matches!(resumed, Err(Error::Mismatch(_)));
+    assert_eq!(target.value(), None);
 
-    // The restore loads the key, and stops before it compares the checksums.
-    let interrupter = Interrupter::default();
-    let cluster = connect(&target, interrupter.monitor());
-    let restore = Restore::prepare(&cluster, &chain, &options).unwrap();
-    interrupter.interrupt_after_phases(PHASES_UNTIL_LOADED);
-    assert_eq!(restore.run(), Err(Error::Interrupted));
-    drop(cluster);
+    let mut options = RestoreOptions::default();
+    options.overwrites = true;
+    Restore::prepare(&target.cluster, &[backup.location()], &options)
+        .and_then(Restore::run)
+        .unwrap();
+    assert_eq!(target.value().as_deref(), Some(VALUE));
 
-    let client = block_on(Client::connect_with(client_config(&target))).unwrap();
-    let expected = Some(VALUE.as_bytes().to_vec());
-    assert_eq!(block_on(client.get(KEY)).unwrap(), expected);
-    block_on(client.transact(async |txn| txn.delete(KEY).await)).unwrap();
+    target.stop();
+}
 
-    let cluster = connect(&target, Monitor::new());
-    let restore = Restore::prepare(&cluster, &chain, &options).unwrap();
-    restore.run().unwrap();
-    assert_eq!(block_on(client.get(KEY)).unwrap(), expected);
+#[test]
+fn import_that_overwrites_keeps_the_later_write_of_a_client_and_fails() {
+    let target = TestNode::with_one_key();
 
-    block_on(client.close());
-    drop(cluster);
-    stop(target);
+    let mut options = ImportOptions::default();
+    options.overwrites = true;
+    let mut import = AscendingImport::prepare(&target.cluster, &options).unwrap();
+    let order = import.add(0..1, KEY.as_bytes(), b"imported").unwrap();
+    assert_eq!(order, Order::Ascending);
+
+    // The import reads its file after it has taken its timestamp.
+    let client = target.client.clone();
+    let write = std::sync::Once::new();
+    let read_after_the_write = |_, visit: &mut Visit<'_>| {
+        write.call_once(|| put(&client, CLIENT_VALUE));
+
+        let _ = visit(KEY.as_bytes(), b"imported");
+        Ok(())
+    };
+
+    std::assert_matches!(import.run(&read_after_the_write), Err(Error::Mismatch(_)));
+    assert_eq!(target.value().as_deref(), Some(CLIENT_VALUE));
+
+    target.stop();
+}
+
+#[test]
+fn undo_keeps_the_write_of_a_client_since_its_preview_and_fails() {
+    let target = TestNode::with_one_key();
+    let before_the_mistake = block_on(target.client.timestamp()).unwrap();
+    put(&target.client, "mistake");
+
+    let options = UndoOptions {
+        kind: KeyKind::Txn,
+        range: KeyRange::with_prefix(KEY.as_bytes()),
+        ts: before_the_mistake,
+        log: None,
+        skips_verification: false,
+    };
+    let undo = Undo::prepare(&target.cluster, &options).unwrap();
+    put(&target.client, CLIENT_VALUE);
+
+    let outcome = undo.run();
+    std::assert_matches!(outcome, Err(Error::Mismatch(_)));
+    assert_eq!(target.value().as_deref(), Some(CLIENT_VALUE));
+
+    target.stop();
 }
 
 #[test]
 fn prepared_restore_yields_to_one_that_has_come_first() {
-    let backup_dir = tempfile::tempdir().unwrap();
-    let chain_of = |name| {
-        [Location::new(
-            backup_dir.path().join(name).to_str().unwrap(),
-        )]
-    };
-    let fast_chain = chain_of("fast");
-    let slow_chain = chain_of("slow");
+    let fast = Destination::with_backup();
+    let slow = Destination::with_backup();
+    let target = TestNode::empty();
 
-    let source_dir = tempfile::tempdir().unwrap();
-    let source = start_with_one_key(source_dir.path());
-    for [location] in [&fast_chain, &slow_chain] {
-        back_up(&source, location, Monitor::new()).unwrap();
-    }
-    stop(source);
+    let beside_fast = slow.prepare_restore(&target.cluster);
+    let after_fast = slow.prepare_restore(&target.cluster);
+    let twin_of_fast = fast.prepare_restore(&target.cluster);
 
-    let target_dir = tempfile::tempdir().unwrap();
-    let target = start(target_dir.path());
-    let options = RestoreOptions::default();
-
-    let cluster = connect(&target, Monitor::new());
-    let prepare = |chain| Restore::prepare(&cluster, chain, &options).unwrap();
-    let beside_fast = prepare(&slow_chain);
-    let after_fast = prepare(&slow_chain);
-    let twin_of_fast = prepare(&fast_chain);
-
-    let interrupter = Interrupter::default();
-    let interrupted_cluster = connect(&target, interrupter.monitor());
-    let fast = Restore::prepare(&interrupted_cluster, &fast_chain, &options).unwrap();
-    interrupter.interrupt_after_phases(PHASES_UNTIL_LOADED);
-    assert_eq!(fast.run(), Err(Error::Interrupted));
-    drop(interrupted_cluster);
+    target.interrupt_restore(&fast);
 
     for restore in [twin_of_fast, beside_fast] {
         let error = restore.run().unwrap_err().to_string();
         assert!(error.contains("another restore"), "{error}");
     }
 
-    prepare(&fast_chain).run().unwrap();
+    fast.prepare_restore(&target.cluster).run().unwrap();
     assert_eq!(after_fast.run(), Err(Error::TargetNotEmpty));
-    assert_eq!(cluster.abandon_restores(), Ok(0));
+    assert_eq!(target.cluster.abandon_restores(), Ok(0));
 
-    drop(cluster);
-    stop(target);
+    target.stop();
 }
 
 /// Every key begins with the prefix of its keyspace, so such a log would record nothing.
@@ -194,77 +317,65 @@ fn log_backup_of_a_range_needs_a_keyspace_under_api_v2() {
     config.storage.enable_ttl = true;
     let node = Node::start(config).unwrap();
 
-    let log_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(log_dir.path().to_str().unwrap());
+    let destination = Destination::new();
     let mut options = LogOptions::default();
     options.range = KeyRange::with_prefix(b"t");
 
-    let result = connect(&node, Monitor::new()).start_log(&location, &options);
+    let cluster = Cluster::connect(client_config(&node), Monitor::new()).unwrap();
+    let result = cluster.start_log(&destination.location(), &options);
     assert_eq!(result.err(), Some(Error::NeedsKeyspace));
 
+    drop(cluster);
     stop(node);
 }
 
 #[test]
 fn backup_succeeds_although_it_cannot_delete_its_checkpoint() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
-    let cluster = connect(&node, Monitor::new());
-    let backup = Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+    let source = TestNode::with_one_key();
+    let destination = Destination::new();
+    let backup = destination.prepare_backup(&source.cluster);
 
     // Unlike a missing permission, a directory makes the deletion fail for root too.
-    let checkpoint = backup_dir.path().join("backup.checkpoint");
+    let checkpoint = destination.path_of("backup.checkpoint");
     fs::remove_file(&checkpoint).unwrap();
     fs::create_dir(&checkpoint).unwrap();
 
     backup.run().unwrap();
-    bulk::verify(&location, &Monitor::new()).unwrap();
+    destination.verify().unwrap();
 
-    drop(cluster);
-    stop(node);
+    source.stop();
 }
 
 #[test]
 fn later_run_of_the_same_backup_does_not_replace_the_first() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
-    let cluster = connect(&node, Monitor::new());
-    let prepare = || Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+    let source = TestNode::with_one_key();
+    let destination = Destination::new();
 
     // The second run has its own snapshot, as if it had taken the checkpoint for too old.
-    let slow = prepare();
-    fs::remove_file(backup_dir.path().join("backup.checkpoint")).unwrap();
-    let completed = prepare().run().unwrap();
+    let slow = destination.prepare_backup(&source.cluster);
+    fs::remove_file(destination.path_of("backup.checkpoint")).unwrap();
+    let completed = destination.prepare_backup(&source.cluster).run().unwrap();
 
     std::assert_matches!(slow.run(), Err(Error::Invalid(_)));
-    assert_eq!(bulk::verify(&location, &Monitor::new()), Ok(completed));
+    assert_eq!(destination.verify(), Ok(completed));
 
-    drop(cluster);
-    stop(node);
+    source.stop();
 }
 
 #[test]
 fn destination_of_an_unfinished_backup_admits_no_other_job() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
-    let cluster = connect(&node, Monitor::new());
-    let owner = Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+    let source = TestNode::with_one_key();
+    let cluster = &source.cluster;
+    let destination = Destination::new();
+    let location = destination.location();
+    let owner = destination.prepare_backup(cluster);
 
     // The other jobs look at the destination before the first checkpoint is there.
-    fs::remove_file(backup_dir.path().join("backup.checkpoint")).unwrap();
+    fs::remove_file(destination.path_of("backup.checkpoint")).unwrap();
 
     let mut other_keys = BackupOptions::default();
     other_keys.range = KeyRange::with_prefix(KEY.as_bytes());
-    let other_backup = Backup::prepare(&cluster, &location, &other_keys).err();
+    let other_backup = Backup::prepare(cluster, &location, &other_keys).err();
     std::assert_matches!(other_backup, Some(Error::Invalid(_)));
 
     let log = cluster.start_log(&location, &LogOptions::default());
@@ -273,46 +384,35 @@ fn destination_of_an_unfinished_backup_admits_no_other_job() {
 
     owner.run().unwrap();
 
-    drop(cluster);
-    stop(node);
+    source.stop();
 }
 
 #[test]
 fn backup_fails_if_another_job_has_replaced_its_lock() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
-    let cluster = connect(&node, Monitor::new());
-    let backup = Backup::prepare(&cluster, &location, &BackupOptions::default()).unwrap();
+    let source = TestNode::with_one_key();
+    let destination = Destination::new();
+    let backup = destination.prepare_backup(&source.cluster);
 
     // BR does this, and so does any job on a server that ignores the condition of a put.
-    fs::write(backup_dir.path().join("backup.lock"), "of another job").unwrap();
+    fs::write(destination.path_of("backup.lock"), "of another job").unwrap();
 
     std::assert_matches!(backup.run(), Err(Error::Invalid(_)));
-    assert!(!backup_dir.path().join("backupmeta").exists());
+    assert!(!destination.path_of("backupmeta").exists());
 
-    drop(cluster);
-    stop(node);
+    source.stop();
 }
 
 #[test]
 fn backup_without_keys_frees_its_destination() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let node = start_with_one_key(data_dir.path());
-
-    let backup_dir = tempfile::tempdir().unwrap();
-    let location = Location::new(backup_dir.path().to_str().unwrap());
-    let cluster = connect(&node, Monitor::new());
+    let source = TestNode::with_one_key();
+    let destination = Destination::new();
 
     let mut mistyped = BackupOptions::default();
     mistyped.range = KeyRange::with_prefix(b"typo");
-    let backup = Backup::prepare(&cluster, &location, &mistyped).unwrap();
+    let backup = Backup::prepare(&source.cluster, &destination.location(), &mistyped).unwrap();
     assert_eq!(backup.run(), Err(Error::NoKeys));
 
-    back_up(&node, &location, Monitor::new()).unwrap();
+    source.back_up(&destination, Monitor::new()).unwrap();
 
-    drop(cluster);
-    stop(node);
+    source.stop();
 }

@@ -47,7 +47,8 @@ pub(super) fn after_failure_of(job: Job, error: Error) -> anyhow::Error {
             format!("a store does not support this {name}; it may be TiKV, for which you need BR")
         }
         Error::Mismatch(_) if job == Job::Restore => "the target differs from the backup; \
-            if a client has written to it, stop that client and pass --overwrite"
+            stop the clients of the range, and save what they have written with `tikv-ctl export`; \
+            --overwrite then finishes the restore, and replaces their values"
             .to_owned(),
         _ => format!("the {name} is incomplete; run the same command within an hour to resume"),
     };

@@ -47,6 +47,11 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
         Err(error @ bulk::Error::PermissionDenied(_)) => {
             return Err(anyhow!(error).context("an import needs the role admin"));
         }
+        Err(error @ bulk::Error::Mismatch(_)) => {
+            let outcome = "the import is incomplete; stop the clients of the range, and save what \
+                they have written with `tikv-ctl export`; --overwrite then replaces their values";
+            return Err(anyhow!(error).context(outcome));
+        }
         Err(error) => {
             let outcome = "the import is incomplete; run it again with --overwrite";
             return Err(anyhow!(error).context(outcome));

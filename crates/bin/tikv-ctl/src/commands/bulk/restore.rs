@@ -12,6 +12,14 @@ use crate::print_notice;
 use crate::text::output::{Output, split_lines};
 use crate::text::timestamp;
 
+const TARGET_IS_IN_USE: &str = "the target range is not empty, and a restore would leave the keys \
+    that are newer than the restored time; restore into an empty cluster or keyspace, or discard \
+    the newer data with `tikv-ctl undo --log DEST --to-time TIME`";
+
+const TARGET_DIFFERS: &str = "the restore has failed; stop the clients of the range, and run \
+    `tikv-ctl restore --abandon`; then restore into an empty cluster or keyspace, or discard their \
+    writes with `tikv-ctl undo --log DEST --to-time TIME`";
+
 pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Output> {
     if args.abandon {
         return abandon(console);
@@ -58,17 +66,9 @@ fn restore_point(
 
     let cluster = console.connect()?;
     let restore = match PointRestore::prepare(&cluster, log, ts, options) {
-        Err(error @ bulk::Error::TargetNotEmpty) => bail!(
-            "nothing was changed: {error}; `tikv-ctl undo` returns a range to a past time, and \
-             --overwrite writes the old keys among the newer ones"
-        ),
+        Err(bulk::Error::TargetNotEmpty) => bail!("nothing was changed: {TARGET_IS_IN_USE}"),
         prepared => prepared.context("nothing was changed")?,
     };
-    if options.overwrites {
-        print_notice(
-            "warning: --overwrite keeps newer keys; `tikv-ctl undo` rewinds a range exactly",
-        );
-    }
 
     // An age, or the latest time, would name another timestamp in the next run.
     print_notice(&format!(
@@ -81,9 +81,9 @@ fn restore_point(
     );
     let restored = match restore.run() {
         // A repetition would not help: another restore or a client has come first.
-        Err(error @ (bulk::Error::Invalid(_) | bulk::Error::TargetNotEmpty)) => {
-            return Err(error.into());
-        }
+        Err(error @ bulk::Error::Invalid(_)) => return Err(error.into()),
+        Err(bulk::Error::TargetNotEmpty) => bail!("{TARGET_IS_IN_USE}"),
+        Err(error @ bulk::Error::Mismatch(_)) => return Err(error).context(TARGET_DIFFERS),
         restored => restored.context(incomplete)?,
     };
 

@@ -321,11 +321,12 @@ async fn target_must_be_empty_of_a_kind_of_keys_that_the_base_lacks() {
     restored.raw().put("later", "v").await.unwrap();
 
     let restore = format!("restore {log} --to-time {before}");
-    assert!(run(&target, &restore).unwrap_err().contains("--overwrite"));
+    for flag in ["", " --overwrite"] {
+        let error = run(&target, &format!("{restore}{flag}")).unwrap_err();
+        assert!(error.contains("tikv-ctl undo"), "{error}");
+    }
 
-    // As in any restore, the keys that the source never had stay.
-    run(&target, &format!("{restore} --overwrite")).unwrap();
-    assert_eq!(restored.get("k").await.unwrap().unwrap(), b"transactional");
+    assert_eq!(restored.get("k").await.unwrap(), None);
     assert_eq!(restored.raw().get("later").await.unwrap().unwrap(), b"v");
 }
 
@@ -358,8 +359,8 @@ async fn keyspace_that_is_newer_than_the_base_is_restored_by_its_name() {
     }
 }
 
-#[tokio::test]
-async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
+/// Returns a log, a target whose restore has failed in the replay, and the restored time.
+async fn fail_in_the_replay() -> (Source, TikvServer, TimeStamp) {
     let source = Source::start("").await;
     commit(&source.client, &[("base", "v")]).await;
     source.run("log start DEST");
@@ -369,9 +370,27 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
 
     // This target takes the base, and rejects the key of the log.
     let strict = TikvServer::builder().config("[storage]\nmax-key-size = 1024\n");
-    let mut target = strict.start().await.unwrap();
+    let target = strict.start().await.unwrap();
     let error = source.restore_into(&target, end).unwrap_err();
     assert!(error.contains("incomplete"), "{error}");
+
+    (source, target, end)
+}
+
+#[tokio::test]
+async fn resumed_replay_keeps_the_write_of_a_client_and_fails() {
+    let (source, target, end) = fail_in_the_replay().await;
+    run(&target, "txn put base mine").unwrap();
+
+    let error = source.restore_into(&target, end).unwrap_err();
+
+    assert!(error.contains("a client has written"), "{error}");
+    assert_eq!(run(&target, "txn get base").unwrap(), "mine\n");
+}
+
+#[tokio::test]
+async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
+    let (source, mut target, end) = fail_in_the_replay().await;
 
     let status = run(&target, "status").unwrap_or_else(|output| output);
     assert!(status.contains("restore"), "{status}");
@@ -391,7 +410,7 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
     .unwrap();
     target.restart().await.unwrap();
 
-    run(&target, "txn delete base").unwrap();
+    run(&target, "unsafe-destroy-range base basf --yes").unwrap();
     source.restore_into(&target, end).unwrap();
 
     assert_eq!(run(&target, "txn scan").unwrap(), source.run("txn scan"));

@@ -64,12 +64,7 @@ fn resumed_restore_loads_what_was_deleted_meanwhile() {
     let target = cluster(1, "");
     let restore = interrupt_restore(&target, &server);
     assert!(read(&target).contains_key("key0300"));
-    target.run("txn delete key0001");
-    target.run("txn put key0002 other");
     target.run("unsafe-destroy-range key0200 key0300 --yes");
-
-    let with_new_timestamps = format!("{restore} --new-timestamps");
-    target.fails(&with_new_timestamps, "has not asked for new timestamps");
 
     drop(server.take_requests());
     let output = target.run(&restore);
@@ -102,7 +97,12 @@ fn missing_raw_keys_are_not_taken_for_expired_and_a_restore_can_be_abandoned() {
 
     let target = cluster(1, V1_TTL);
     let restore = interrupt_restore(&target, &server);
-    target.run("raw delete-range key0000 key0300");
+
+    target.run("raw put key0001 mine");
+    target.fails(&restore, "a client may have written");
+    assert_eq!(read_raw(&target, V1_TTL)["key0001"], "mine");
+
+    target.run("raw delete-range key kez");
     target.run(&restore);
     assert_eq!(read_raw(&target, V1_TTL), read_raw(&source, V1_TTL));
 

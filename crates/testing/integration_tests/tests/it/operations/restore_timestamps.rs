@@ -1,9 +1,8 @@
-//! When a restore keeps the timestamps of a backup, and when it must give the pairs new ones.
+//! A restore gives its pairs new timestamps, so it changes no past, and no old record hides them.
 
 use client::Client;
 use kvproto::kvrpcpb::{CommitRequest, Op};
 use kvproto::tikvpb::TikvClient;
-use test_case::test_case;
 use test_tools::requests;
 
 use super::backup::{Pairs, cluster, directory, make_leader, pairs, read, write};
@@ -38,19 +37,18 @@ fn count_at(site: &Site, ts: u64, pairs: &Pairs) -> usize {
     })
 }
 
-#[test_case("", 300; "by default")]
-#[test_case(" --new-timestamps", 0; "unless new ones are asked for")]
-fn empty_target_keeps_the_timestamps(flag: &str, older_count: usize) {
+#[test]
+fn read_before_a_restore_finds_no_restored_pair() {
     let (_dir, dir) = directory();
     let expected = pairs(300, 1);
     back_up(&expected, &dir);
 
     let target = cluster(1, "");
     let before_restore = target.timestamp();
-    restore(&target, &format!("{dir}/full{flag}"));
+    restore(&target, &format!("{dir}/full"));
 
     assert_eq!(read(&target), expected);
-    assert_eq!(count_at(&target, before_restore, &expected), older_count);
+    assert_eq!(count_at(&target, before_restore, &expected), 0);
 }
 
 #[test]
@@ -127,7 +125,7 @@ fn lock_of_a_crashed_client_hides_no_restored_pair_when_it_commits() {
 }
 
 #[test]
-fn full_backup_of_a_chain_keeps_its_timestamps() {
+fn read_before_the_restore_of_a_chain_finds_no_restored_pair() {
     let (_dir, dir) = directory();
     let full = pairs(600, 1);
     let source = back_up(&full, &dir);
@@ -139,5 +137,5 @@ fn full_backup_of_a_chain_keeps_its_timestamps() {
     restore(&target, &format!("{dir}/full {dir}/changes"));
 
     assert_eq!(read(&target), read(&source));
-    assert_eq!(count_at(&target, before_restore, &full), full.len());
+    assert_eq!(count_at(&target, before_restore, &full), 0);
 }
