@@ -6,6 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use client::TimeStamp;
+use futures::TryStreamExt as _;
+use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse};
 use serde_json::json;
 use tempfile::TempDir;
 use test_cluster::{TikvServer, pd_api};
@@ -14,6 +16,7 @@ use test_tools::object_server::ObjectServer;
 use crate::bulk::store::files_below;
 use crate::change_feed::{commit, connect};
 use crate::failures::{ctl, ctl_succeeds, eventually, text};
+use crate::wire::channel;
 
 const FREQUENT_FLUSHES: &str = "[log-backup]\nmax-flush-interval = '1s'\n";
 
@@ -43,6 +46,39 @@ async fn only_one_of_two_racing_backups_succeeds() {
         &server.pd_endpoints(),
         &format!("backup verify {destination}"),
     );
+}
+
+#[tokio::test]
+async fn store_writes_a_backup_only_to_an_allowed_place() {
+    let allowed = TempDir::new().unwrap();
+    let other = TempDir::new().unwrap();
+
+    let config = format!("[backup]\nallowed-storage = [{:?}]", allowed.path());
+    let server = TikvServer::builder().config(&config).start().await.unwrap();
+    let client = connect(&server).await;
+    commit(&client, &[("k", "v")]).await;
+
+    let store = BackupClient::new(channel(&server.client_address().to_string()));
+    let ts = client.timestamp().await.unwrap();
+    let back_up_to = async |directory: &TempDir| {
+        let mut request = BackupRequest::default();
+        request.set_end_version(ts.into_inner());
+        request.mut_storage_backend().mut_local().path = directory.path().display().to_string();
+
+        let responses = store.backup(&request).unwrap();
+        responses
+            .try_collect::<Vec<BackupResponse>>()
+            .await
+            .unwrap()
+    };
+
+    let responses = back_up_to(&other).await;
+    let rejection = responses[0].get_error().get_msg();
+    assert!(rejection.contains("backup.allowed-storage"), "{rejection}");
+    assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
+
+    let responses = back_up_to(&allowed).await;
+    assert!(!files_below(allowed.path()).is_empty(), "{responses:?}");
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use test_cluster::{PdServer, TikvServer};
 
 use crate::clients;
 use crate::encryption::{SECRET, Site, image};
+use crate::failures::{eventually, text};
 use crate::wire::channel;
 
 const NEEDS_KEY: &str = "a backup or a log without a key";
@@ -90,6 +91,37 @@ async fn backup_and_log_need_a_key() {
     let rejection = responses[0].get_error().get_msg();
     assert!(rejection.contains(NEEDS_KEY), "{responses:?}");
     assert!(image(&destination).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_pauses_a_running_log_without_a_key() {
+    let site = Site::with_master_key();
+    let builder = site
+        .server("master.key")
+        .config("allow-plaintext-backups = true")
+        .config("[log-backup]\nmax-flush-interval = '1s'");
+    let mut server = builder.start().await.unwrap();
+
+    let destination = site.path().join("log");
+    let pd = server.pd_endpoints().remove(0);
+    site.run(&pd, &["log", "start", destination.to_str().unwrap()]);
+
+    // The task now reaches the store as one of BR does, without the check of `tikv-ctl`.
+    server.stop().await.unwrap();
+    let config = fs::read_to_string(server.config_file()).unwrap();
+    let strict = config.replace(
+        "allow-plaintext-backups = true",
+        "allow-plaintext-backups = false",
+    );
+    fs::write(server.config_file(), strict).unwrap();
+    server.restart().await.unwrap();
+
+    let pd = server.pd_endpoints().remove(0);
+    eventually("the log is paused for the lack of a key", || {
+        let status = text(&site.ctl(&pd, &["log", "status"]));
+        status.contains("paused") && status.contains(NEEDS_KEY)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

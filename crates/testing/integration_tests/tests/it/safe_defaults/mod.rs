@@ -6,4 +6,5 @@ mod encryption;
 mod key_kinds;
 mod start;
 mod terminal_text;
+mod unix_users;
 mod web_pages;
