@@ -3,18 +3,15 @@
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{ClientDuplexReceiver, RpcStatusCode, StreamingCallSink, WriteFlags};
-use kvproto::brpb::StreamBackupTaskInfo;
 use kvproto::etcdserverpb::{
     ClusterClient, CompactionRequest, Compare, Compare_CompareTarget, KvClient, LeaseGrantRequest,
     LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     MaintenanceClient, MemberListRequest, PutRequest, RangeRequest, RequestOp, StatusRequest,
     TxnRequest, WatchClient, WatchRequest, WatchResponse,
 };
-use kvproto::meta_storagepb::{GetRequest, MetaStorageClient};
 use kvproto::mvccpb::Event_EventType;
 use kvproto::pdpb;
 use pd_etcd::{EtcdLimits, requests};
-use protobuf::Message as _;
 
 use crate::world::{World, code, failure};
 
@@ -387,52 +384,4 @@ fn invalid_requests_are_rejected_with_etcd_errors() {
     assert_eq!(etcd.lease.lease_grant(&lease).unwrap().get_TTL(), 1);
     // It still serves.
     assert!(etcd.put("k", "v", 0) > 0);
-}
-
-#[test]
-fn only_meta_storage_returns_the_secrets_of_a_log_backup() {
-    const KEY: &str = "/tidb/br-stream/info/daily";
-    const SECRET: &str = "a secret";
-
-    let mut task = StreamBackupTaskInfo::default();
-    let s3 = task.mut_storage().mut_s3();
-    s3.set_bucket("logs".to_owned());
-    s3.set_secret_access_key(SECRET.to_owned());
-    let cipher = task.mut_security_config().mut_plaintext_data_key();
-    cipher.set_cipher_key(SECRET.into());
-    let stored = task.write_to_bytes().unwrap();
-
-    let world = World::new();
-    let etcd = Etcd::of(&world);
-    let mut put = requests::put(KEY, stored.clone());
-    put.set_prev_kv(true);
-    let revision = etcd.kv.put(&put).unwrap().get_header().get_revision();
-
-    // The stores read it so.
-    let mut get = GetRequest::default();
-    get.set_key(KEY.into());
-    let found = MetaStorageClient::new(world.channel()).get(&get).unwrap();
-    assert_eq!(found.get_kvs()[0].get_value(), stored);
-
-    let mut watching = Watching::open(&etcd);
-    watching.create(KEY, "", revision, 1);
-
-    let txn = requests::txn(vec![requests::put_op(put.clone())]);
-    let mut delete = requests::delete(KEY);
-    delete.set_prev_kv(true);
-
-    let responses = [
-        watching.next().write_to_bytes(),
-        etcd.kv
-            .range(&requests::range(KEY, ""))
-            .unwrap()
-            .write_to_bytes(),
-        etcd.kv.put(&put).unwrap().write_to_bytes(),
-        etcd.kv.txn(&txn).unwrap().write_to_bytes(),
-        etcd.kv.delete_range(&delete).unwrap().write_to_bytes(),
-    ];
-    for response in responses {
-        let text = String::from_utf8_lossy(&response.unwrap()).into_owned();
-        assert!(text.contains("logs") && !text.contains(SECRET), "{text}");
-    }
 }

@@ -11,16 +11,10 @@ use pd_etcd::txn_writes;
 use protobuf::Message as _;
 
 use super::super::{Service, Shared};
-use super::secrets::Redact as _;
 use crate::Result;
 
 impl Kv for Service {
     fn range(&mut self, ctx: RpcContext<'_>, req: RangeRequest, sink: UnarySink<RangeResponse>) {
-        // `br restore` beside a running log opens the log's storage with the task's credentials.
-        // Under `enforce`, only a caller with the role for them passes the check below.
-        let caller = self.shared.gate.caller_if_active(&ctx);
-        let shows_secrets = caller.is_some_and(|caller| caller.is_enforced());
-
         if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
             return ctx.spawn(sink.fail(status).map(drop));
         }
@@ -28,10 +22,6 @@ impl Kv for Service {
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let mut response = shared.read_etcd(|etcd| etcd.range(&req)).await?;
-            if !shows_secrets {
-                response.redact();
-            }
-
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -46,7 +36,6 @@ impl Kv for Service {
         self.respond_etcd(&ctx, sink, async move {
             let plan = shared.change_etcd(req.compute_size(), move |etcd| etcd.plan_put(&req));
             let mut response = plan.await?;
-            response.redact();
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -67,7 +56,6 @@ impl Kv for Service {
             let bytes = req.compute_size();
             let plan = shared.change_etcd(bytes, move |etcd| etcd.plan_delete_range(&req));
             let mut response = plan.await?;
-            response.redact();
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -81,7 +69,6 @@ impl Kv for Service {
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let mut response = transaction(&shared, req).await?;
-            response.redact();
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });

@@ -7,7 +7,6 @@
 mod cluster;
 mod kv;
 mod lease;
-mod secrets;
 mod watch;
 
 use futures::TryFutureExt as _;

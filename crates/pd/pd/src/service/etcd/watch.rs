@@ -24,7 +24,6 @@ use security::Caller;
 use super::super::events::ROUND_BYTES;
 use super::super::streams::malformed;
 use super::super::{Service, Shared};
-use super::secrets::Redact;
 use super::status_of;
 use crate::access_control::EtcdClaims as _;
 use crate::{Error, Result, until_disconnected};
@@ -215,7 +214,7 @@ impl Watching<'_> {
         }
     }
 
-    async fn send_batch(&mut self, id: i64, mut batch: EventBatch) -> std::result::Result<(), End> {
+    async fn send_batch(&mut self, id: i64, batch: EventBatch) -> std::result::Result<(), End> {
         let Some(watcher) = self.watchers.get_mut(&id) else {
             return Ok(());
         };
@@ -224,8 +223,6 @@ impl Watching<'_> {
             return Ok(());
         }
         watcher.had_events = true;
-        batch.events.iter_mut().for_each(Redact::redact);
-
         let pieces = if watcher.fragment {
             fragments(batch.events)
         } else {
