@@ -15,7 +15,7 @@ use grpcio::{
 use kvproto::pdpb::{GetMembersResponse, Member};
 use security::{Caller, Recipient};
 
-use crate::channels::{Channels, any_method, bytes_of, request_of};
+use crate::channels::{Channels, any_method, bytes_of, is_interrupted, request_of};
 use crate::removed::Rejection;
 
 /// The path of the RPC.
@@ -103,7 +103,13 @@ pub(crate) async fn call(
     {
         let _ = requests.close().await;
     }
-    Ok(responses.try_next().await?.unwrap_or_default())
+
+    let response = responses.try_next().await;
+    if response.as_ref().is_err_and(is_interrupted) {
+        // A channel reconnects with its original certificate, which may have expired.
+        channels.forget(url);
+    }
+    Ok(response?.unwrap_or_default())
 }
 
 /// Reads the request of a unary call.
