@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use futures::future::{join_all, select};
 use http_port::{Accepted, EventLoop, Guard, Http1Limits, accept_all};
 use hyper::service::service_fn;
-use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
+use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, ShutdownWait, shutdown_pair};
 use security::{
     Caller, ClientCertificate, Gate, HttpAcceptor, HttpVersions, Security, identity_of,
 };
@@ -231,7 +231,10 @@ impl Connections {
         let mut stream = TcpStream::from_std(stream)?;
 
         match &self.acceptor {
-            None => self.serve_requests(&mut stream, None).await?,
+            None => {
+                let drain = self.draining.wait();
+                self.serve_requests(&mut stream, None, drain).await?;
+            }
             // A plain connection must not keep room for the state of TLS.
             Some(acceptor) => Box::pin(self.serve_tls(acceptor, &mut stream, address)).await?,
         }
@@ -268,21 +271,25 @@ impl Connections {
             .transpose()
             .map_err(|_| io::Error::other("its name has too many connections"))?;
 
-        self.serve_requests(accepted.stream, caller).await
+        let stream = accepted.stream;
+        let serve = |invalid: ShutdownWait| {
+            let drain = select(invalid, self.draining.wait()).map(drop);
+            self.serve_requests(stream, caller, drain)
+        };
+        accepted.certificate.drain_when_invalid(serve).await
     }
 
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite,
         caller: Option<Caller>,
+        drain: impl Future<Output = ()>,
     ) -> io::Result<()> {
         let service = service_fn(|request| {
             let response = self.api.respond(caller.clone(), request);
             response.map(Ok::<_, Infallible>).boxed()
         });
 
-        LIMITS
-            .serve(stream, &self.guard, service, self.draining.wait())
-            .await
+        LIMITS.serve(stream, &self.guard, service, drain).await
     }
 }

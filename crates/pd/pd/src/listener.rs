@@ -14,6 +14,7 @@
 //! 5. Only this module sees a client's certificate. It tells the gate whose socket pair gRPC gets,
 //!    and closes that when the client loses a right, which ends its streams. It has the role of
 //!    each HTTP request checked, whichever backend serves the port.
+//! 6. A TLS connection is closed once its client certificate has expired or lost its CA.
 //!
 //! This module must never read a body, and never hold more than one buffer for a client.
 
@@ -34,7 +35,9 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
-use security::{CALLER_HEADER, Caller, Gate, HttpAcceptor, Identity, identity_of};
+use security::{
+    CALLER_HEADER, Caller, CertificateWatch, Gate, HttpAcceptor, Identity, identity_of,
+};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -178,10 +181,15 @@ impl Dispatcher {
             let identity = identity_of(&accepted, peer);
             if is_http2 {
                 let backend = self.backend().await?;
-                return self.tunnel(accepted.stream, identity, backend.grpc());
+                return self.tunnel(
+                    accepted.stream,
+                    identity,
+                    accepted.certificate,
+                    backend.grpc(),
+                );
             }
             self.backend().await?;
-            self.serve_http(accepted.stream, Some(identity));
+            self.serve_http(accepted.stream, Some(identity), Some(accepted.certificate));
             return Ok(());
         }
         let first = self.timer.timeout(FIRST_BYTES_MAX, self.is_http2(&stream));
@@ -196,7 +204,7 @@ impl Dispatcher {
             let stream = stream.into_std()?;
             adopt(backend.grpc(), stream.into());
         } else {
-            self.serve_http(stream, None);
+            self.serve_http(stream, None, None);
         }
         Ok(())
     }
@@ -241,7 +249,13 @@ impl Dispatcher {
     }
 
     /// Carries an encrypted gRPC connection.
-    fn tunnel<S>(&self, mut outside: S, identity: Identity, grpc: &SharedGrpc) -> io::Result<()>
+    fn tunnel<S>(
+        &self,
+        mut outside: S,
+        identity: Identity,
+        certificate: CertificateWatch,
+        grpc: &SharedGrpc,
+    ) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -262,6 +276,8 @@ impl Dispatcher {
                 COPY_BYTES,
                 COPY_BYTES,
             );
+            let copied = async { certificate.while_valid(copied).await? };
+
             if let Either::Right((Err(error), _)) = select(pin!(revoked), pin!(copied)).await {
                 tracing::debug!(%error, "encrypted connection ended");
             }
@@ -275,9 +291,13 @@ impl Dispatcher {
         }
     }
 
-    /// Serves HTTP/1.1. The client has no `identity` without TLS.
-    fn serve_http<S>(&self, stream: S, identity: Option<Identity>)
-    where
+    /// Serves HTTP/1.1. The client has no `identity` and no `certificate` without TLS.
+    fn serve_http<S>(
+        &self,
+        stream: S,
+        identity: Option<Identity>,
+        certificate: Option<CertificateWatch>,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let backend = self.backend.clone();
@@ -309,7 +329,16 @@ impl Dispatcher {
         });
         self.http.occupy(move |slot| async move {
             let _slot = slot;
-            if let Err(error) = HTTP_LIMITS.serve(stream, &guard, service, pending()).await {
+
+            let outcome = match certificate {
+                Some(certificate) => {
+                    let serve = |invalid| HTTP_LIMITS.serve(stream, &guard, service, invalid);
+                    certificate.drain_when_invalid(serve).await
+                }
+                None => HTTP_LIMITS.serve(stream, &guard, service, pending()).await,
+            };
+
+            if let Err(error) = outcome {
                 tracing::debug!(%error, "HTTP connection ended");
             }
         });

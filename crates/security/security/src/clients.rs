@@ -55,7 +55,7 @@ impl Clients {
         })
     }
 
-    fn verify_chain(
+    pub(crate) fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -12,11 +12,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use runtime::{Runtime, Timer};
 use rustls::ServerConfig;
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::certificate_watch::{CertificateWatch, WatchContext};
 use crate::clients::Clients;
 use crate::gate::Identity;
 use crate::handle::Shared;
@@ -63,6 +65,8 @@ pub struct Accepted<S> {
     pub peer: Peer,
     /// Whether HTTP/2 was negotiated.
     pub is_http2: bool,
+    /// The port serves the connection through this, so that it ends with the certificate.
+    pub certificate: CertificateWatch,
 }
 
 /// Returns the identity of the client that has connected from `address`.
@@ -81,8 +85,8 @@ pub struct HttpAcceptor {
     timer: Timer,
     certificate: ClientCertificate,
     versions: HttpVersions,
-    /// The configuration for the latest generation of the files. Sessions resume only within one
-    /// generation, so a client is verified again after a rotation.
+    watch_context: Arc<WatchContext>,
+    /// The configuration for the latest generation of the files.
     built: Arc<Mutex<Option<Built>>>,
 }
 
@@ -106,6 +110,7 @@ impl Security {
             timer: runtime.timer.clone(),
             certificate,
             versions,
+            watch_context: Arc::new(WatchContext::new(Arc::clone(shared), runtime)),
             built: Arc::default(),
         })
     }
@@ -133,10 +138,15 @@ impl HttpAcceptor {
             _ => Peer::Stranger,
         };
         let is_http2 = connection.alpn_protocol() == Some(b"h2");
+
+        let chain = connection.peer_certificates().unwrap_or_default().to_vec();
+        let certificate = CertificateWatch::new(Arc::clone(&self.watch_context), chain);
+
         Ok(Accepted {
             stream,
             peer,
             is_http2,
+            certificate,
         })
     }
 
@@ -168,6 +178,10 @@ impl HttpAcceptor {
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(identity));
+
+        // A resumed session skips the verification, so it would admit an expired certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+
         config.alpn_protocols = match self.versions {
             HttpVersions::One => vec![b"http/1.1".to_vec()],
             HttpVersions::TwoAndOne => vec![b"http/1.1".to_vec(), b"h2".to_vec()],

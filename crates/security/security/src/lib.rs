@@ -1,6 +1,7 @@
 //! Crate root: the modules and the public API.
 #![doc = include_str!("../README.md")]
 
+mod certificate_watch;
 mod client_provider;
 mod clients;
 mod config;
@@ -19,6 +20,7 @@ mod names;
 mod resolver;
 mod version_1;
 
+pub use certificate_watch::CertificateWatch;
 pub use client_provider::client_crypto_provider;
 pub use config::Config;
 pub use dial::{

@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 use crate::dial::resolve;
 use crate::gate::{Caller, Gate};
 use crate::http::identity_of;
-use crate::{Accepted, Peer, Security};
+use crate::{Accepted, CertificateWatch, Peer, Security};
 
 /// The first bytes of a link in both directions. Neither HTTP nor TLS begins with the first one.
 pub const LINK_PREFACE: [u8; 8] = *b"\xf7link1\r\n";
@@ -43,6 +43,8 @@ enum IncomingSocket {
 pub struct IncomingLink {
     /// The address of the other end.
     pub address: SocketAddr,
+    /// Ends the link with its certificate. There is none without TLS.
+    pub certificate: Option<CertificateWatch>,
     socket: IncomingSocket,
     admission: Admission,
 }
@@ -53,6 +55,7 @@ impl IncomingLink {
     pub fn plain(stream: TcpStream, address: SocketAddr) -> IncomingLink {
         IncomingLink {
             address,
+            certificate: None,
             socket: IncomingSocket::Plain(stream),
             admission: Ok(None),
         }
@@ -70,6 +73,7 @@ impl IncomingLink {
 
         IncomingLink {
             address,
+            certificate: Some(accepted.certificate),
             socket: IncomingSocket::Tls(Box::new(accepted.stream)),
             admission,
         }

@@ -62,11 +62,6 @@ impl Material {
 
     /// Returns the Unix time, in seconds, from which handshakes fail.
     pub(crate) fn expires_at(&self) -> Option<u64> {
-        let expiry_of = |der: &CertificateDer<'_>| {
-            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-            u64::try_from(certificate.validity().not_after.timestamp()).ok()
-        };
-
         // During a change of the CA, the file also has the old one, which may expire.
         let authorities = CertificateDer::pem_slice_iter(&self.files.ca).flatten();
         let newest_authority = authorities.filter_map(|der| expiry_of(&der)).max();
@@ -84,6 +79,12 @@ impl Material {
             |(_, certificate)| certificate.validity().not_after.to_string(),
         )
     }
+}
+
+/// Returns the Unix time, in seconds, at which a certificate expires.
+pub(crate) fn expiry_of(der: &CertificateDer<'_>) -> Option<u64> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    u64::try_from(certificate.validity().not_after.timestamp()).ok()
 }
 
 /// Checks that the private key belongs to the certificate, which may be of X.509 version 1.

@@ -92,9 +92,10 @@ impl Connections {
             self.router.clone().layer(Extension(identity)),
             accepted.peer,
         );
-        LIMITS
-            .serve(accepted.stream, &self.guard, service, pending())
-            .await
+
+        let stream = accepted.stream;
+        let serve = |invalid| LIMITS.serve(stream, &self.guard, service, invalid);
+        accepted.certificate.drain_when_invalid(serve).await
     }
 
     async fn within_head_timeout<T>(

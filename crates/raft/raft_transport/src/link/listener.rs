@@ -111,6 +111,7 @@ impl LinkListener {
         let slot = slot.map_err(|_| io::Error::other("too many handshakes of links"))?;
 
         let peer = incoming.address.to_string();
+        let certificate = incoming.certificate.clone();
         let handshake = self.handshake(incoming);
         let timer = self.options.runtime.timer.clone();
         let listener = Arc::downgrade(self);
@@ -123,7 +124,15 @@ impl LinkListener {
             match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok((reader, caller)) => {
                     let usage = Usage::new(buffered_bytes);
-                    unless_revoked(caller, serve(listener, reader, usage, &peer)).await;
+                    let serving = async {
+                        unless_revoked(caller, serve(listener, reader, usage, &peer)).await;
+                    };
+
+                    match certificate {
+                        // The watch logs why it closes a link.
+                        Some(certificate) => drop(certificate.while_valid(serving).await),
+                        None => serving.await,
+                    }
                 }
                 Err(error) => tracing::debug!(peer, %error, "rejected a link"),
             }

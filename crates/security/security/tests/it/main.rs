@@ -6,6 +6,7 @@
 )]
 
 mod authority;
+mod certificate_watch;
 mod dial;
 mod echo;
 mod exit;
