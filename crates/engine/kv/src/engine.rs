@@ -535,6 +535,10 @@ pub trait Engine: Clone + Send + Sync + 'static {
         async move { snapshot.await.map(|_| Vec::new()) }
     }
 
+    /// Returns a snapshot of all data on this store, regardless of regions and leadership. It shows
+    /// what [`destroy_range`](Self::destroy_range) would remove, and must serve no client's read.
+    fn store_snapshot(&self) -> Self::Snap;
+
     /// Removes `[start, end)` from all data column families of this store and frees the space. It
     /// bypasses regions, latches and replication: the caller guarantees that the range will not be
     /// read again, and sends the request to every store. Until it completes, readers of the range

@@ -16,7 +16,9 @@ use kvproto_core::raft_serverpb::RaftApplyState;
 use protobuf::Message as _;
 use txn_types::{Key, TimeStamp};
 
-use crate::in_memory_locks::SnapshotLocks;
+use crate::in_memory_locks::{
+    LockTableLimits, LockTableQuota, RegionLocks, RegionStamp, SnapshotLocks,
+};
 use crate::region_spans::RegionSpans;
 use crate::{ReadMeter, Result, Snapshot, region_error};
 
@@ -97,6 +99,19 @@ pub struct RegionSnapshot<S> {
 }
 
 impl<S> RegionSnapshot<S> {
+    /// Returns a view of all data of the store, as one region without in-memory locks.
+    #[must_use]
+    pub fn of_store(snapshot: S) -> Self {
+        let stamp = RegionStamp {
+            term: 0,
+            version: 0,
+        };
+        let locks = RegionLocks::new(stamp, LockTableQuota::new(LockTableLimits::default()));
+        let bounds = Arc::new(RegionBounds::new(metapb::Region::default()));
+
+        RegionSnapshot::new(snapshot, bounds, None, locks.at(stamp))
+    }
+
     /// Creates a region's view of `snapshot`, which was taken in the state given by `term` and
     /// `memory_locks`.
     #[must_use]

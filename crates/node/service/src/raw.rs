@@ -4,7 +4,7 @@
 
 use std::future::Future;
 
-use api_version::KvFormat;
+use api_version::{DESTROY_RAW_KEYS_SOURCE, KvFormat};
 use kv::Engine;
 use kvproto::kvrpcpb::{
     KeyRange, KvPair, RawBatchDeleteRequest, RawBatchDeleteResponse, RawBatchGetRequest,
@@ -16,7 +16,7 @@ use kvproto::kvrpcpb::{
     UnsafeDestroyRangeResponse,
 };
 use lock_manager::LockManager;
-use storage::{CasRequest, RawGetCommand, RawKvPair, Storage};
+use storage::{CasRequest, RawGetCommand, RawKeys, RawKvPair, Storage};
 use tracker::TrackerHandle;
 
 use crate::message::respond;
@@ -276,14 +276,20 @@ pub fn future_get_key_ttl<E: Engine, L: LockManager, F: KvFormat>(
     }
 }
 
-/// Destroys all data in a range on this store.
+/// Destroys a range on this store.
 pub(crate) fn future_unsafe_destroy_range<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: UnsafeDestroyRangeRequest,
     _: TrackerHandle,
 ) -> impl Future<Output = UnsafeDestroyRangeResponse> + Send + 'static + use<E, L, F> {
-    let (start, end) = (req.take_start_key(), req.take_end_key());
-    let destroyed = storage.unsafe_destroy_range(start, end);
+    let raw_keys = if req.get_context().get_request_source() == DESTROY_RAW_KEYS_SOURCE {
+        RawKeys::Destroy
+    } else {
+        RawKeys::Spare
+    };
+
+    let destroyed =
+        storage.unsafe_destroy_range(req.take_start_key(), req.take_end_key(), raw_keys);
     async move { respond(0, destroyed.await, |_, ()| {}) }
 }
 

@@ -651,6 +651,10 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         }
     }
 
+    fn store_snapshot(&self) -> Self::Snap {
+        RegionSnapshot::of_store(self.inner.engine.snapshot())
+    }
+
     fn destroy_range(
         &self,
         start: Key,

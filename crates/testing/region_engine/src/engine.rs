@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use engine_mem::{MemEngine, MemSnapshot};
-use engine_traits::Cf;
+use engine_traits::{Cf, KvEngine as _};
 use futures::Stream;
 use kv::in_memory_locks::{LockTableLimits, LockTableQuota, RegionLocks};
 use kv::region_check::{check_key, check_ranges};
@@ -255,6 +255,10 @@ impl Engine for RegionEngine {
             outside.try_for_each(|checked| checked)?;
             Ok(state.split(ctx.get_region_id(), keys))
         }))
+    }
+
+    fn store_snapshot(&self) -> Self::Snap {
+        RegionSnapshot::of_store(self.with(|state| state.disk.snapshot()))
     }
 
     fn destroy_range(

@@ -29,9 +29,11 @@ mod statistics;
 mod storage;
 mod stored_ranges;
 mod thread_metrics;
+mod transactional_spans;
 mod txn;
 
 pub use config::{ActionOnInvalidUpdate, Config, ConfigProblem, FlowControlConfig, MaxTsConfig};
+pub use destroy_range::RawKeys;
 pub use error::{Error, Result};
 pub use flow_control::FlowControl;
 pub use get::{GetCommand, RawGetCommand};

@@ -67,3 +67,7 @@ pub enum Error {
 
 /// Result of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
+
+/// The `Context.request_source` of an `UnsafeDestroyRange` that also destroys raw keys of API V1.
+/// The request has no field for the kind of its keys.
+pub const DESTROY_RAW_KEYS_SOURCE: &str = "internal_destroy_raw_keys";

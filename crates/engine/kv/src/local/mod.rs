@@ -530,6 +530,10 @@ impl<E: KvEngine> Engine for LocalEngine<E> {
         future::ready(usable.map(|_| vec![self.current_region()]))
     }
 
+    fn store_snapshot(&self) -> Self::Snap {
+        RegionSnapshot::of_store(self.inner.engine.snapshot())
+    }
+
     fn destroy_range(
         &self,
         start: Key,

@@ -1,7 +1,7 @@
 //! Raw RPCs on stores whose values expire and whose raw keys have versions, and the destruction of
 //! ranges.
 
-use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
+use api_version::{ApiV1, ApiV1Ttl, ApiV2, DESTROY_RAW_KEYS_SOURCE, KvFormat};
 use kvproto::kvrpcpb::*;
 use test_tools::requests;
 
@@ -66,6 +66,9 @@ impl Store {
         // Not a region request: only the cluster id in the context is checked.
         request.set_start_key(start.to_vec());
         request.set_end_key(end.to_vec());
+        request
+            .mut_context()
+            .set_request_source(DESTROY_RAW_KEYS_SOURCE.to_owned());
         self.fixture.client.unsafe_destroy_range(&request).unwrap()
     }
 }
@@ -174,6 +177,24 @@ fn ranges_are_destroyed_in_every_format() {
     destroys::<ApiV2>();
     // Bounds are encoded in V1, raw keys are not: between these they fall alike.
     destroys::<ApiV1>();
+}
+
+#[test]
+fn request_of_a_client_spares_the_raw_keys_of_api_v1() {
+    let store = Store::new::<ApiV1>();
+    store.put("bb", 0);
+    store.fixture.put(b"b", &[7; 1000], 3, 4);
+
+    let mut request = UnsafeDestroyRangeRequest::default();
+    request.set_start_key(b"a".to_vec());
+    request.set_end_key(b"z".to_vec());
+    let response = store.fixture.client.unsafe_destroy_range(&request).unwrap();
+
+    assert_eq!(response, UnsafeDestroyRangeResponse::default());
+    assert_eq!(store.names(), ["bb"]);
+
+    let scan = store.fixture.call(requests::scan("", 10, u64::MAX));
+    assert!(scan.get_pairs().is_empty(), "{scan:?}");
 }
 
 /// Locks, records and values go, and with them the transactions that they belong to.

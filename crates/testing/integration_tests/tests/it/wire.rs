@@ -274,11 +274,14 @@ pub(crate) const LIVE_STREAMS: &[&str] = &[
 /// The implemented unary RPCs that have no request context.
 pub(crate) const LIVE_WITHOUT_CONTEXT: &[&str] = &["CheckLeader", "GetStoreSafeTS"];
 
-/// Destroys `[start, end)` on one store, without Raft.
+/// Destroys both kinds of keys in `[start, end)` on one store, without Raft, as `tikv-ctl` does.
 pub(crate) fn destroy_range(start: &[u8], end: &[u8]) -> kvrpcpb::UnsafeDestroyRangeRequest {
     let mut request = kvrpcpb::UnsafeDestroyRangeRequest::default();
     request.set_start_key(start.into());
     request.set_end_key(end.into());
+    request
+        .mut_context()
+        .set_request_source("internal_destroy_raw_keys".to_owned());
     request
 }
 
@@ -376,7 +379,10 @@ impl Wire {
 
     /// Sends a request with a valid context and expects a response, which may hold errors.
     pub(crate) async fn call<R: Rpc>(&self, mut request: R) -> R::Response {
-        *request.context_mut() = self.ctx();
+        let mut context = self.ctx();
+        context.set_request_source(request.context_mut().get_request_source().to_owned());
+
+        *request.context_mut() = context;
         self.response(&request).await
     }
 

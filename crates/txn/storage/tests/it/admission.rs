@@ -111,6 +111,10 @@ impl Engine for SlowEngine {
         self.inner.finish_flashback(ctx, start_ts)
     }
 
+    fn store_snapshot(&self) -> Self::Snap {
+        self.inner.store_snapshot()
+    }
+
     fn destroy_range(
         &self,
         start: Key,

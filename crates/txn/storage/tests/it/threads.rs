@@ -89,6 +89,10 @@ impl<E: Engine> Engine for Turning<E> {
         self.0.finish_flashback(ctx, start_ts)
     }
 
+    fn store_snapshot(&self) -> Self::Snap {
+        self.0.store_snapshot()
+    }
+
     fn destroy_range(
         &self,
         start: Key,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use api_version::DESTROY_RAW_KEYS_SOURCE;
 use cluster_control::range_count::{Bounds, RangeCount};
 use cluster_control::{range_count, rpc};
 use futures::future::{join_all, try_join_all};
@@ -142,6 +143,11 @@ async fn destroy_on_all(cluster: &Cluster, stores: &[Store], bounds: Bounds) -> 
     let mut request = UnsafeDestroyRangeRequest::default();
     request.set_start_key(bounds.start);
     request.set_end_key(bounds.end);
+
+    // The operator has confirmed both kinds of keys, and a full disk may reject any other deletion.
+    request
+        .mut_context()
+        .set_request_source(DESTROY_RAW_KEYS_SOURCE.to_owned());
 
     // The requests go out together. If the leader got its own late, it could meanwhile move to a
     // store that has finished, and neither would tell a watch or a log backup of the gap.

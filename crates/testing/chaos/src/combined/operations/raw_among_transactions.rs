@@ -64,7 +64,8 @@ fn raw_bounds(world: &World, rows: &Span) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Returns whether the seed has an operation that removes keys of every kind, or loses writes.
+/// Returns whether the seed has an operation that loses writes. `UnsafeDestroyRange` loses a raw
+/// key that reaches a store during the call.
 fn may_lose_raw_keys(world: &World) -> bool {
     let profile = &world.profile;
 

@@ -7,8 +7,8 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine};
 use kvproto_core::kvrpcpb;
 use storage::{
-    CasRequest, CleanupResult, GetCommand, RawGetCommand, RawScanRequest, Result, ScanOptions,
-    SecondaryLocksStatus, TxnStatus,
+    CasRequest, CleanupResult, GetCommand, RawGetCommand, RawKeys, RawScanRequest, Result,
+    ScanOptions, SecondaryLocksStatus, TxnStatus,
 };
 use test_tools::requests;
 use txn_types::{
@@ -349,7 +349,7 @@ impl<F: KvFormat> World<MemEngine, F> {
                 .map(|ttl| vec![ttl.map_or("not found".to_owned(), |ttl| format!("{ttl} s"))]),
             "destroy-range" => {
                 let (start, end) = (call.bytes("start"), call.bytes("end"));
-                self.run(storage.unsafe_destroy_range(start, end))
+                self.run(storage.unsafe_destroy_range(start, end, RawKeys::Spare))
                     .map(|()| ok())
             }
             "raw-checksum" => {
