@@ -75,14 +75,20 @@ impl RangeDeletion {
         &self,
         snapshot: &S,
     ) -> Result<Vec<Modify>> {
-        if self.kind == KeyKind::Raw && !may_have_transactions(snapshot)? {
+        let is_raw_in_default =
+            self.kind == KeyKind::Raw && self.ranges.iter().all(|(cf, _)| *cf == Cf::Default);
+        if is_raw_in_default && !may_have_transactions(snapshot)? {
             return Ok(self.tombstones());
         }
 
         let mut modifies = Vec::new();
         for (cf, range) in &self.ranges {
-            self.delete_stretches(snapshot, *cf, range, &mut modifies)
-                .await?;
+            if self.kind == KeyKind::Raw && *cf != Cf::Default {
+                delete_raw_keys(snapshot, *cf, range, &mut modifies).await?;
+            } else {
+                self.delete_stretches(snapshot, *cf, range, &mut modifies)
+                    .await?;
+            }
         }
         Ok(modifies)
     }
@@ -149,7 +155,7 @@ impl RangeDeletion {
     /// Adds the deletion of a stretch that ends before `end`.
     fn delete(&self, cf: Cf, stretch: Stretch, end: &[u8], modifies: &mut Vec<Modify>) {
         // Watches and log backups learn of removed locks and write records only from a tombstone.
-        let needs_tombstone = self.kind == KeyKind::Transactional && cf != Cf::Default;
+        let needs_tombstone = cf != Cf::Default;
         let few_keys_max = if needs_tombstone { 0 } else { FEW_KEYS_MAX };
 
         let is_empty_range = !end.is_empty() && stretch.start == end;
@@ -163,6 +169,72 @@ impl RangeDeletion {
             let deletion = |key| Modify::Delete(cf, key);
             modifies.extend(stretch.first_keys.into_iter().map(deletion));
         }
+    }
+}
+
+/// Deletes the raw keys of `lock` or `write` one by one. A range tombstone there would reset the
+/// watches of the range, and drop its in-memory locks.
+async fn delete_raw_keys<S: Snapshot>(
+    snapshot: &S,
+    cf: Cf,
+    range: &KeyRange,
+    modifies: &mut Vec<Modify>,
+) -> Result<()> {
+    check_within_region(snapshot, cf, range)?;
+
+    let options = IterOptions {
+        lower: Some(range.start.clone()),
+        upper: Some(range.end.clone()).filter(|end| !end.is_empty()),
+        fill_cache: false,
+        ..IterOptions::default()
+    };
+    let mut entries = snapshot.iter(cf, options)?;
+    entries.seek_to_first().map_err(kv::Error::from)?;
+
+    let mut txn_entries = TxnEntries::of(snapshot);
+    let mut entry_count: usize = 0;
+
+    while entries.valid() {
+        if !txn_entries.has_entry(cf, entries.key(), entries.value())? {
+            modifies.push(Modify::Delete(cf, Key::from_encoded_slice(entries.key())));
+        }
+
+        if modifies.len() > MODIFIES_MAX {
+            return Err(Error::InvalidRequest(format!(
+                "this range has more than {MODIFIES_MAX} raw keys in the column family {cf}, and \
+                 nothing was deleted from its region; delete it in smaller parts"
+            )));
+        }
+
+        entry_count += 1;
+        if entry_count.is_multiple_of(SCAN_YIELD_KEYS) {
+            yield_now().await;
+        }
+        entries.next().map_err(kv::Error::from)?;
+    }
+    Ok(())
+}
+
+/// Rejects a range that exceeds the region, as the engine would reject its tombstone. An iterator
+/// would silently stop at the region's bounds.
+fn check_within_region(snapshot: &impl Snapshot, cf: Cf, range: &KeyRange) -> Result<()> {
+    snapshot.get(cf, &Key::from_encoded_slice(&range.start))?;
+    if range.end.is_empty() {
+        return Ok(());
+    }
+
+    let Err(error) = snapshot.get(cf, &Key::from_encoded_slice(&range.end)) else {
+        return Ok(());
+    };
+
+    // The end is exclusive, so it may be the first key after the region.
+    let ends_with_region = error.region_error().is_some_and(|region_error| {
+        region_error.get_key_not_in_region().get_end_key() == range.end.as_slice()
+    });
+    if ends_with_region {
+        Ok(())
+    } else {
+        Err(error.into())
     }
 }
 

@@ -36,7 +36,7 @@ use super::early_response::Early;
 use super::inline_task::Place;
 use super::latch::LatchSet;
 use super::latch_guard::{InFlight, LatchGuard};
-use super::range_deletions::Generation;
+use super::range_deletions::{Generation, rejection_for};
 use super::scheduler::Scheduler;
 use super::stages::Submission;
 use crate::deadline::Deadline;
@@ -419,7 +419,10 @@ impl<E: Engine, L: LockManager> RunningCommand<E, L> {
         let write = {
             let submission = self.submission(std::mem::take(&mut processed.data));
             let deletions = &self.scheduler.shared.range_deletions;
-            let _admission = deletions.admit(self.generation, &submission.data.modifies)?;
+            let region_id = submission.ctx.get_region_id();
+            let _admission = deletions
+                .admit(self.generation, &submission.data.modifies)
+                .map_err(|error| rejection_for(self.kind, region_id, error))?;
 
             self.place.begin_to_write();
             self.scheduler
@@ -528,7 +531,10 @@ impl<E: Engine, L: LockManager> RunningCommand<E, L> {
 
             // The write rests on no snapshot, so only the deletions in flight matter.
             let since = deletions.generation();
-            let _admission = deletions.admit(since, &submission.data.modifies)?;
+            let region_id = submission.ctx.get_region_id();
+            let _admission = deletions
+                .admit(since, &submission.data.modifies)
+                .map_err(|error| rejection_for(self.kind, region_id, error))?;
 
             self.place.begin_to_write();
             let latches = held(&mut self.latches);

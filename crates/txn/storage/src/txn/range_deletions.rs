@@ -16,8 +16,8 @@
 //! Under API V1 a deletion also reads its range, to spare the keys of the other kind. None of those
 //! may appear between its snapshot and its write:
 //!
-//! 4. Step 3 rejects raw writes too while a `KvDeleteRange` is in flight. A raw deletion registers
-//!    its range against the puts of transactions.
+//! 4. Step 3 rejects raw writes too while a `KvDeleteRange` is in flight, with another error
+//!    ([`rejection_for`]). A raw deletion registers its range against the puts of transactions.
 //! 5. After it has registered, the deletion waits for an empty write, and then takes its snapshot.
 //!    So the snapshot has every write that passed the check earlier.
 //!
@@ -32,8 +32,8 @@ use kv::{Modify, region_error};
 use parking_lot::RwLock;
 use txn_types::{KeyRange, hull};
 
-use crate::Result;
 use crate::range_deletion::{KeyKind, Layout, RangeDeletion};
+use crate::{Error, Result};
 
 /// The number of finished deletions that are remembered. An older command is rejected.
 const FINISHED_MAX: usize = 64;
@@ -146,6 +146,22 @@ impl RangeDeletions {
         }
         Ok(ranges)
     }
+}
+
+/// Returns the error for a command that [`RangeDeletions::admit`] has rejected with `error`.
+///
+/// After `StaleCommand` a client must assume that its write may yet be applied, and a raw write is
+/// not safe to repeat then. `ProposalInMergingMode` proves that nothing was proposed, and clients
+/// retry it after a short backoff. Some of them pass `ServerIsBusy` on to the application.
+pub(super) fn rejection_for(command_label: &str, region_id: u64, error: Error) -> Error {
+    if !command_label.starts_with("raw_") {
+        return error;
+    }
+
+    let mut region_error = region_error::proposal_in_merging_mode(region_id);
+    region_error.set_message("a range deletion is in progress".to_owned());
+
+    kv::Error::from(region_error).into()
 }
 
 impl Drop for Registration<'_> {

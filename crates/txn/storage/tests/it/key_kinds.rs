@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use engine_traits::Cf;
 use futures::future::{BoxFuture, FutureExt as _, join};
+use kvproto_core::errorpb;
 use runtime::Rng;
-use storage::{CasRequest, Error, RawGetCommand, RawScanRequest, Result};
+use storage::{CasRequest, Error, RawGetCommand, RawKeys, RawScanRequest, Result};
 use test_case::test_case;
 use test_tools::requests;
 use txn_types::{Key, KeyRange, TimeStamp, Write, WriteType};
@@ -248,8 +249,69 @@ fn each_kind_follows_its_own_model() {
     }
 }
 
+fn destroy(world: &World, raw_keys: RawKeys) -> Result<()> {
+    let storage = &world.storage;
+
+    world.run(storage.unsafe_destroy_range(b"a".to_vec(), b"z".to_vec(), raw_keys))
+}
+
+#[test_case(Cf::Default; "default")]
+#[test_case(Cf::Lock; "lock")]
+#[test_case(Cf::Write; "write")]
+fn destruction_spares_raw_keys_unless_it_is_told_otherwise(cf: Cf) {
+    let world = store_with_transactions();
+    for key in [b"a", b"e", b"f", b"y"] {
+        raw_put(&world, cf, key).unwrap();
+    }
+    let raw = raw_pairs(&world, cf, false);
+
+    destroy(&world, RawKeys::Spare).unwrap();
+
+    // A long value without its lock or its write record would show as a raw pair.
+    assert_eq!(raw_pairs(&world, cf, false), raw);
+    assert_eq!(txn_get(&world, b"done"), None);
+    assert_eq!(txn_get(&world, b"locked"), None);
+
+    destroy(&world, RawKeys::Destroy).unwrap();
+
+    assert_eq!(raw_pairs(&world, cf, false), Pairs::new());
+}
+
+#[test]
+fn destruction_is_rejected_if_both_kinds_share_a_stored_key() {
+    let world = store_with_transactions();
+    raw_put(&world, Cf::Default, Key::from_raw(b"locked").as_encoded()).unwrap();
+
+    let result = destroy(&world, RawKeys::Spare);
+
+    assert!(
+        matches!(result, Err(Error::InvalidRequest(_))),
+        "{result:?}"
+    );
+    assert_eq!(txn_get(&world, b"done").unwrap(), LONG_VALUE);
+}
+
+#[test_case(Cf::Lock; "lock")]
+#[test_case(Cf::Write; "write")]
+fn raw_range_deletion_among_locks_and_records_removes_only_raw_keys(cf: Cf) {
+    let world = store_with_transactions();
+    for key in [b"a", b"e", b"z"] {
+        raw_put(&world, cf, key).unwrap();
+    }
+
+    let deletion = delete_raw_range(&world, cf, KeyRange::new(b"a", b"z"));
+    world.run(deletion).unwrap();
+
+    let left: Vec<Vec<u8>> = raw_pairs(&world, cf, false).into_keys().collect();
+    assert_eq!(left, [b"z"]);
+
+    commit(&world, b"locked", START_TS + 5);
+    assert_eq!(txn_get(&world, b"done").unwrap(), LONG_VALUE);
+    assert_eq!(txn_get(&world, b"locked").unwrap(), LONG_VALUE);
+}
+
 /// Returns whether a write has taken effect. A range deletion in flight may have rejected it.
-fn has_succeeded<T>(result: Result<T>) -> bool {
+fn has_succeeded<T>(result: Result<T>, is_rejection: fn(&errorpb::Error) -> bool) -> bool {
     let Err(error) = result else {
         return true;
     };
@@ -257,7 +319,7 @@ fn has_succeeded<T>(result: Result<T>) -> bool {
     let Error::Kv(error) = error else {
         panic!("{error}");
     };
-    assert!(error.region_error().unwrap().has_stale_command());
+    assert!(is_rejection(error.region_error().unwrap()), "{error}");
     false
 }
 
@@ -275,7 +337,7 @@ fn raw_range_deletion_spares_a_concurrent_prewrite() {
         let (deleted, written) = world.run(join(world.start(deletion), world.start(write)));
         deleted.unwrap();
 
-        if has_succeeded(written) {
+        if has_succeeded(written, errorpb::Error::has_stale_command) {
             commit(&world, b"k", START_TS);
             assert_eq!(txn_get(&world, b"k").unwrap(), LONG_VALUE, "seed {seed}");
             successes += 1;
@@ -297,7 +359,7 @@ fn transactional_range_deletion_spares_a_concurrent_raw_put() {
         let (deleted, written) = world.run(join(world.start(deletion), world.start(write)));
         deleted.unwrap();
 
-        if has_succeeded(written) {
+        if has_succeeded(written, errorpb::Error::has_proposal_in_merging_mode) {
             assert_eq!(
                 raw_pairs(&world, Cf::Default, false).len(),
                 1,
