@@ -285,8 +285,9 @@ impl Guide<'_> {
                 .and_then(|it| it.all_stores())
                 .unwrap_or_default();
             let mut ids = survivors.stores.values().map(|store| store.store_id);
-            let missing =
-                ids.find(|id| !known.contains_key(id) || report.unreachable_stores.contains(id));
+
+            // A report that PD has failed to make lists no store as unreachable.
+            let missing = ids.find(|id| !known.contains_key(id) || !report.has_reached(*id));
             match missing {
                 None if report.is_available() => return Ok(()),
                 None if !known.is_empty() && waited >= wait_min => return Ok(()),
