@@ -24,7 +24,7 @@ x-server: &server
     test: [CMD, curl, --fail, --silent, "http://127.0.0.1:20180/ready"]
     interval: 5s
     timeout: 4s
-    # New servers are not ready until somebody runs `init`.
+    # New servers are not ready until `init` has founded their cluster.
     start_period: 1h
 
 services:
