@@ -9,7 +9,7 @@ image:
   # Names of Secrets with credentials for the registry.
   pullSecrets: []
 
-# The number of servers, at least 3. Before you lower it, decommission the servers that it removes.
+# The number of servers, at least 3. The chart refuses to remove one that is not decommissioned.
 replicas: 3
 
 # Runs the servers without TLS, so that every pod that reaches them can read and change all data.
@@ -116,7 +116,8 @@ restore:
 
 # These apply to all Jobs.
 jobs:
-  # A Job fails after this time, also if its pod is pending. Raise it for very large backups.
+  # A Job fails after this time, also if its pod is pending. Raise it for very large backups. The
+  # guard of a scale-down has a short deadline of its own.
   deadlineSeconds: 82800
   resources:
     requests: {cpu: 100m, memory: 256Mi}

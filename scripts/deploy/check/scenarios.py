@@ -8,6 +8,7 @@ from http import HTTPStatus
 import backups
 import manual
 import podman
+import scale_down
 import volumes
 from commands import CHART, report, require, run, try_run, wait_until
 from control_plane import NAMESPACE_PATH
@@ -15,6 +16,7 @@ from kubelet import ZONE_LABEL, Kubelet
 from load import SERVICE, SERVICE_HOST, ApiClient, Load
 from pod import Pod
 from release import (
+    CTL,
     ctl,
     end_orderly_phase,
     install,
@@ -30,7 +32,9 @@ from sandbox import IpFamily
 USER_ID = 10001
 MEMORY_LIMIT_BYTES = 4 << 30
 
-JOBS_PATH = "/apis/batch/v1/namespaces/default/jobs"
+# The exit code of `tikv-ctl status`.
+EXIT_CLUSTER_IS_DOWN = 5
+
 SERVERS = "app.kubernetes.io/component=server"
 
 
@@ -55,8 +59,11 @@ def check_plain(kubelet: Kubelet) -> None:
 
     lose_all_volumes(kubelet)
     run("helm", "rollback", "kv", "1")
-    require(not kubelet.control_plane.items(JOBS_PATH), "a rollback has started a Job")
+    require_no_cluster(kubelet)
     report("plain: servers without any data found no second cluster")
+
+    scale_down.check_without_pd(kubelet)
+    report("plain: without PD, the chart scales up but not down")
     uninstall(kubelet)
 
 
@@ -101,6 +108,9 @@ def check_secure(kubelet: Kubelet) -> None:
 
     replace_volume(kubelet)
     end_orderly_phase(load, "secure: replaced a volume")
+
+    scale_down.check_with_live_stores(kubelet)
+    end_orderly_phase(load, "secure: refused to remove stores with replicas")
 
     first_pods = {name: kubelet.pods[name] for name in first_pods}
     manual.follow(kubelet, "Scaling down")
@@ -187,6 +197,12 @@ def lose_all_volumes(kubelet: Kubelet) -> None:
 
     wait_until("all servers wait for init", lambda: all(map(waits_for_init, old_pods)))
     require(not kubelet.services.backends(SERVICE), "the Service leads to an empty server")
+
+
+def require_no_cluster(kubelet: Kubelet) -> None:
+    for pod in server_pods(kubelet).values():
+        status = try_run(*pod.exec_command([CTL, "status"]))
+        require(status.returncode == EXIT_CLUSTER_IS_DOWN, f"{pod.name} reports {status.stdout}")
 
 
 def split_regions(kubelet: Kubelet) -> None:

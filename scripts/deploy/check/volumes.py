@@ -44,7 +44,7 @@ def prepare_all(control_plane: ControlPlane, pod: Object, sandbox: Sandbox) -> d
     group = pod["spec"]["securityContext"].get("fsGroup", 0)
     directories = {}
 
-    for volume in pod["spec"]["volumes"]:
+    for volume in pod["spec"].get("volumes", []):
         directory = sandbox.directory / "volumes" / volume["name"]
         directory.mkdir(parents=True)
 

@@ -11,6 +11,19 @@ goes before the options of a URL.
 {{- printf "%s/%s%s" (trimSuffix "/" $prefix) .name $options }}
 {{- end }}
 
+{{- define "tikv.jobPodSettings" -}}
+{{ include "tikv.podSettings" . }}
+restartPolicy: Never
+{{- with .Values.jobs.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.jobs.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/*
 The specification of a Job. `component` labels its pods, `args` is the command of tikv-ctl, and
 `storage` is the table of values with its claim, its Secrets and its further flags.
@@ -28,16 +41,7 @@ template:
       {{- include "tikv.labels" $root | nindent 6 }}
       app.kubernetes.io/component: {{ .component }}
   spec:
-    {{- include "tikv.podSettings" $root | nindent 4 }}
-    restartPolicy: Never
-    {{- with $jobs.nodeSelector }}
-    nodeSelector:
-      {{- toYaml . | nindent 6 }}
-    {{- end }}
-    {{- with $jobs.tolerations }}
-    tolerations:
-      {{- toYaml . | nindent 6 }}
-    {{- end }}
+    {{- include "tikv.jobPodSettings" $root | nindent 4 }}
 
     containers:
       - name: {{ .component }}
@@ -106,7 +110,7 @@ metadata:
     {{- include "tikv.labels" .root | nindent 4 }}
 spec:
   suspend: true
-  # The 31st of February, in case somebody resumes it.
+  # The 31st of February, in case an operator resumes it.
   schedule: "0 0 31 2 *"
   jobTemplate:
     spec:
