@@ -128,5 +128,25 @@ impl<E: KvEngine> Member<E> {
 }
 
 fn from_kv_error(error: kv::Error) -> Error {
-    Error::Refused(format!("PD Raft group: {error}"))
+    match error.region_error() {
+        // This member has stepped down since the check. The caller repeats at the next leader.
+        Some(region_error) if region_error.has_not_leader() => Error::Stopped,
+        _ => Error::Refused(format!("PD Raft group: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv::region_error;
+
+    use super::*;
+
+    #[test]
+    fn loss_of_the_leadership_is_no_refusal() {
+        let stepped_down = region_error::not_leader(REGION, None);
+        std::assert_matches!(from_kv_error(stepped_down.into()), Error::Stopped);
+
+        let busy = region_error::server_is_busy("a conf change is pending");
+        std::assert_matches!(from_kv_error(busy.into()), Error::Refused(_));
+    }
 }
