@@ -60,7 +60,7 @@ fn failed_checkpoint_and_failed_cleanup_do_not_fail_a_backup() {
         if is_upload && request.path.ends_with("backup.checkpoint") {
             checkpoints += 1;
             (checkpoints > 1).then(|| Response::error(403, "AccessDenied"))
-        } else if is_upload {
+        } else if is_upload && !request.path.ends_with("backup.lock") {
             // The backup lasts until a checkpoint has failed.
             (checkpoints < 2).then(|| Response::error(503, "SlowDown"))
         } else {
