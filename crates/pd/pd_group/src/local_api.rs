@@ -121,6 +121,7 @@ async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         "copy-id": copy_id,
         "fence": fence,
         "master-key": roster.local.master_key,
+        "protection": roster.local.protection,
     }))
 }
 

@@ -165,7 +165,7 @@ impl<E: KvEngine> Roster<E> {
             is_low_on_space: self.local.is_low_on_space(),
             certificate_expires_at: self.local.channels.security.certificate_expires_at(),
             is_insecure: self.local.is_insecure,
-            is_plain: self.local.is_plain,
+            is_plain: self.local.is_plain(),
             generations: self
                 .local
                 .host

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -40,6 +41,8 @@ pub(crate) struct PdSelf {
     pub(crate) fence: Option<u64>,
     /// The fingerprint of the master key of an encrypted `pd-server`.
     pub(crate) master_key: Option<String>,
+    /// How a `pd-server` writes its files. An embedded member and an earlier release report none.
+    pub(crate) protection: Option<Protection>,
 }
 
 impl PdSelf {

@@ -21,6 +21,8 @@ pub(crate) enum EncryptionOp {
         file: PathBuf,
     },
     /// Show the plain and the encrypted bytes of each store, and its master key's fingerprint
+    ///
+    /// A further line for each `pd-server` shows whether it encrypts.
     Status,
     /// Give each store a new data key, and the master key that its configuration file names now
     ///
@@ -30,6 +32,7 @@ pub(crate) enum EncryptionOp {
     /// Rewrite the data of each store under its current data key, or decrypt it
     ///
     /// This compacts all data, on one store at a time. It fails if plain data remains although
-    /// encryption is on, or the reverse.
+    /// encryption is on, or the reverse. It also fails while a `pd-server` of an encrypted cluster
+    /// is plain.
     Rewrite,
 }

@@ -83,8 +83,8 @@ pub(crate) struct Local {
     pub(crate) waits_for_init: bool,
     /// Whether the server serves plain text beyond loopback.
     pub(crate) is_insecure: bool,
-    /// Whether the server is a `pd-server` that does not encrypt its files.
-    pub(crate) is_plain: bool,
+    /// See [`Options::protection`].
+    pub(crate) protection: Option<Protection>,
     /// See [`Options::master_key`].
     pub(crate) master_key: Option<String>,
     /// When `tikv-ctl init` has last reached this process.
@@ -120,10 +120,7 @@ impl Local {
             vote: Mutex::default(),
             waits_for_init: options.waits_for_init,
             is_insecure: !config.security.is_enabled() && !is_on_loopback,
-            is_plain: matches!(
-                options.protection,
-                Some(Protection::Plain | Protection::PlainByChoice)
-            ),
+            protection: options.protection,
             master_key: options.master_key.clone(),
             init_received_at: Mutex::default(),
             host: options.host.clone(),
@@ -137,6 +134,14 @@ impl Local {
             is_admitted: watch::Sender::new(false),
             is_settled: watch::Sender::new(false),
         })
+    }
+
+    /// Returns whether the server is a `pd-server` that does not encrypt its files.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(
+            self.protection,
+            Some(Protection::Plain | Protection::PlainByChoice)
+        )
     }
 
     #[cfg(test)]

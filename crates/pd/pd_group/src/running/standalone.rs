@@ -234,7 +234,7 @@ impl<E: KvEngine> Group for Alone<E> {
     fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
         let mut health = MemberHealth::new(self.roster.me());
         health.is_insecure = self.roster.local.is_insecure;
-        health.is_plain = self.roster.local.is_plain;
+        health.is_plain = self.roster.local.is_plain();
 
         ready(vec![health]).boxed()
     }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::commands::cluster::placement::rounded;
 use crate::commands::data::operations::{client_config, why_unreachable};
+use crate::commands::security::encryption;
 use crate::connect::cluster::Cluster;
 use crate::connect::status::Request;
 use crate::flags::{Style, Target};
@@ -83,6 +84,13 @@ impl Console {
             }
             connected => Ok(connected?),
         }
+    }
+
+    /// Fails if the cluster is encrypted, and PD would keep the secrets of a log in plain text.
+    pub(super) fn check_pd_is_encrypted(&self) -> anyhow::Result<()> {
+        let cluster = block_on(Cluster::connect(&self.target))?;
+
+        block_on(encryption::check_pd_is_encrypted(&self.target, &cluster))
     }
 
     /// TiKV does not register its API version with PD, but its status server tells it.

@@ -40,6 +40,8 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
             options.base_interval = base_interval.map(|time| time.0);
 
             let cluster = console.connect()?;
+            console.check_pd_is_encrypted()?;
+
             let (base, log) = cluster.start_log(&location_of(destination, key)?, &options)?;
 
             if base.totals.pairs == 0 && options.range != KeyRange::default() {

@@ -1,4 +1,4 @@
-//! `tikv-ctl encryption`: master key files, and the encryption at rest of running stores.
+//! `tikv-ctl encryption`: master key files, and the encryption at rest of running servers.
 //!
 //! Each store has its own keys, so each gets its own requests. A failure on one does not stop the
 //! others, and fails the command.
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use cluster_control::encryption::{Protection, is_cluster_encrypted};
 use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::store_warnings::EncryptionStatus;
 use kvproto::metapb::Store;
@@ -46,7 +47,7 @@ const RAFT_CF: &str = "raft";
 const DELETION_POLL: Duration = Duration::from_millis(500);
 const DELETION_POLLS: usize = 120;
 
-/// What a command has to say about one store.
+/// What a command has to say about one server.
 struct Line {
     text: String,
     json: Value,
@@ -82,10 +83,20 @@ pub(crate) async fn run(op: EncryptionOp, target: &Target) -> anyhow::Result<Out
         EncryptionOp::Status => {
             let status =
                 async |_: &Cluster, _: &Store, server: &Status| Ok(describe(measure(server)?));
-            summarize(on_each_store(target, status).await?)
+            let stores = on_each_store(target, status).await?;
+
+            summarize(stores, describe_pd_servers(target).await?)
         }
         EncryptionOp::Rotate => rotate(target).await,
-        EncryptionOp::Rewrite => summarize(on_each_store(target, rewrite).await?),
+        EncryptionOp::Rewrite => {
+            let output = summarize(on_each_store(target, rewrite).await?, Vec::new())?;
+
+            let cluster = Cluster::connect(target).await?;
+            check_pd_is_encrypted(target, &cluster)
+                .await
+                .context("the stores are rewritten, but PD may still have plain data")?;
+            Ok(output)
+        }
     }
 }
 
@@ -130,8 +141,9 @@ async fn on_each_store<T>(
     Ok(outcomes)
 }
 
-/// Returns a line for each store, or fails with all lines if one store has failed.
-fn summarize(outcomes: Outcomes<Line>) -> anyhow::Result<Output> {
+/// Returns a line for each store and then `pd_lines`, or fails with all lines if one
+/// store has failed.
+fn summarize(outcomes: Outcomes<Line>, pd_lines: Vec<Line>) -> anyhow::Result<Output> {
     let mut lines = Vec::new();
     let mut documents = Vec::new();
     let mut has_failed = false;
@@ -151,6 +163,11 @@ fn summarize(outcomes: Outcomes<Line>) -> anyhow::Result<Output> {
                 ));
             }
         }
+    }
+
+    for Line { text, json } in pd_lines {
+        documents.push(json);
+        lines.push(text);
     }
 
     ensure!(
@@ -226,7 +243,7 @@ async fn rotate(target: &Target) -> anyhow::Result<Output> {
         let line = outcome.and_then(|rotation| describe_rotation(&rotation, &rotations));
         (store_id, line)
     });
-    let output = summarize(lines.collect())?;
+    let output = summarize(lines.collect(), Vec::new())?;
 
     check_pd_servers(target, &rotations).await?;
     Ok(output)
@@ -243,17 +260,13 @@ async fn check_pd_servers(target: &Target, rotations: &[Rotation]) -> anyhow::Re
         return Ok(());
     }
 
-    // An embedded member has the keys of its store.
-    let mut members = Cluster::connect(target).await?.pd_members();
-    members.retain(|member| MemberHost::of(member).is_none());
-
-    for member in members {
+    for member in pd_servers(target).await? {
         let name = member.get_name();
-        let master_key = master_key_of(target, &member).with_context(|| {
+        let state = state_of(target, &member).with_context(|| {
             format!("keep the old master key: PD member {name:?} may still need it")
         })?;
 
-        if let Some(key) = master_key.filter(|key| retired_keys.contains(&key)) {
+        if let Some(key) = state.master_key.filter(|key| retired_keys.contains(&key)) {
             bail!(
                 "the stores have new keys, but PD member {name:?} keeps the old master key {key}: \
                  name the new one in its configuration file, restart it, and repeat the command"
@@ -263,8 +276,90 @@ async fn check_pd_servers(target: &Target, rotations: &[Rotation]) -> anyhow::Re
     Ok(())
 }
 
-/// Returns `None` if the member has no master key, or does not report it, as TiKV's PD.
-fn master_key_of(target: &Target, member: &Member) -> anyhow::Result<Option<String>> {
+/// Fails if the cluster is encrypted, and a PD member is plain without its operator's choice. Each
+/// member stores the boundaries of regions, and the key and the credentials of a log backup.
+///
+/// A `pd-server` that does not respond fails too, because it gets that data when it returns.
+pub(crate) async fn check_pd_is_encrypted(
+    target: &Target,
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let stores = cluster.stores().await?;
+    if !is_cluster_encrypted(&stores) {
+        return Ok(());
+    }
+
+    for member in cluster.pd_members() {
+        let name = member.get_name();
+        let protection = match MemberHost::of(&member) {
+            Some(host) => {
+                let store = stores.iter().find(|store| store.get_id() == host.store_id);
+                store.and_then(Protection::of_store)
+            }
+            None => {
+                let state = state_of(target, &member).with_context(|| {
+                    format!(
+                        "the cluster is encrypted, and PD member {name:?} does not tell whether \
+                         it encrypts too: start it, or remove it with `tikv-ctl members remove`"
+                    )
+                })?;
+                state.protection
+            }
+        };
+
+        ensure!(
+            protection != Some(Protection::Plain),
+            "the cluster is encrypted, but PD member {name:?} stores user keys, and the key and \
+             the credentials of a log backup, in plain text: restart it with a cipher and a \
+             master key in [security.encryption], or with allow-plaintext-data = true there"
+        );
+    }
+    Ok(())
+}
+
+/// Returns a line for each `pd-server`. It converts all its data at its start, so it has no bytes
+/// to count.
+async fn describe_pd_servers(target: &Target) -> anyhow::Result<Vec<Line>> {
+    let mut lines = Vec::new();
+
+    for member in pd_servers(target).await? {
+        let name = member.get_name();
+        let response = state_of(target, &member);
+
+        let summary = match response.as_ref().map(|state| state.protection) {
+            Ok(Some(Protection::Encrypted)) => "encryption is on".to_owned(),
+            Ok(Some(Protection::Plain)) => "encryption is off".to_owned(),
+            Ok(Some(Protection::PlainByChoice)) => "encryption is off by choice".to_owned(),
+            Ok(None) => "its version does not report encryption".to_owned(),
+            Err(error) => format!("unknown: {}", operations::describe(error)),
+        };
+        let mut text = format!("pd-server {name}: {summary}");
+
+        let state = response.unwrap_or_default();
+        if let Some(fingerprint) = &state.master_key {
+            text += &format!("; master key {fingerprint}");
+        }
+
+        let json = json!({
+            "pd-server": name,
+            "protection": state.protection,
+            "master-key": state.master_key,
+        });
+        lines.push(Line { text, json });
+    }
+    Ok(lines)
+}
+
+/// Returns the PD members that no store embeds. An embedded member has the keys of its store.
+async fn pd_servers(target: &Target) -> anyhow::Result<Vec<Member>> {
+    let mut members = Cluster::connect(target).await?.pd_members();
+
+    members.retain(|member| MemberHost::of(member).is_none());
+    Ok(members)
+}
+
+/// Returns what `member` reports of itself. TiKV's PD reports nothing, and gets the default value.
+fn state_of(target: &Target, member: &Member) -> anyhow::Result<PdSelf> {
     let url = member
         .get_client_urls()
         .first()
@@ -272,8 +367,8 @@ fn master_key_of(target: &Target, member: &Member) -> anyhow::Result<Option<Stri
     let server = Status::new(target, addr_of(url))?;
 
     match server.send(&Request::Get, "/pd/api/v1/member/self")? {
-        Ok(body) => Ok(serde_json::from_str::<PdSelf>(&body)?.master_key),
-        Err(rejection) if rejection.code == NOT_FOUND => Ok(None),
+        Ok(body) => Ok(serde_json::from_str(&body)?),
+        Err(rejection) if rejection.code == NOT_FOUND => Ok(PdSelf::default()),
         Err(rejection) => Err(anyhow!("{}", rejection.message.trim_end())),
     }
 }

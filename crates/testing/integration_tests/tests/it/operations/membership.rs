@@ -7,7 +7,7 @@ use test_cluster::binaries;
 
 use super::site::{Site, assert_exit, ctl, output_of};
 use crate::failures::text;
-use crate::pages::blocks;
+use crate::pages::{block_with, blocks};
 
 #[test]
 fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
@@ -383,6 +383,9 @@ fn documented_deployment_commands_are_valid() {
     create_secrets.args(["cert", "create-cluster", "localhost", "--dir"]);
     output_of(create_secrets.arg(dir.path()));
     std::fs::write(dir.path().join("tikv.toml"), blocks(PAGE, "toml")[0]).unwrap();
+
+    let pd_config = block_with(PAGE, "toml", "cacert-path");
+    std::fs::write(dir.path().join("pd.toml"), pd_config).unwrap();
 
     let mut lines = Vec::from_iter(blocks(PAGE, "sh").into_iter().flat_map(str::lines));
     lines.retain(|line| line.starts_with("tikv-server ") || line.starts_with("pd-server "));

@@ -24,8 +24,8 @@ fn assert_failed_with(output: &Output, words: &str) {
     assert!(printed.contains(words), "{printed}");
 }
 
-/// Returns the status of each store's encryption.
-fn stores(site: &Site, pd: &str) -> Vec<Value> {
+/// Returns the status of the encryption of each store, and then of each `pd-server`.
+fn servers(site: &Site, pd: &str) -> Vec<Value> {
     let printed = site.run(pd, &["--json", "encryption", "status"]);
 
     serde_json::from_str(&printed).unwrap()
@@ -40,7 +40,7 @@ async fn plain_store_cannot_join() {
     let error = format!("{:#}", plain.map(drop).unwrap_err());
 
     assert!(error.contains("the cluster is encrypted"), "{error}");
-    assert_eq!(stores(&site, &first.pd_endpoints()[0]).len(), 1);
+    assert_eq!(servers(&site, &first.pd_endpoints()[0]).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,6 +60,52 @@ async fn plain_pd_server_cannot_join() {
         Err(error) => format!("{error:#}"),
     };
     assert!(log.contains("the cluster is encrypted"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_start_and_rewrite_fail_while_a_pd_server_is_plain() {
+    const IS_PLAIN: &str = "stores user keys, and the key and the credentials of a log backup";
+
+    let site = Site::with_master_key();
+    site.run("", &["encryption", "create-key", "backup.key"]);
+
+    let config = site.path().join("pd.toml");
+    fs::write(&config, "").unwrap();
+    let arguments = vec!["--config".to_owned(), config.display().to_string()];
+    let mut pd_server = PdServer::start_with(arguments).await.unwrap();
+    let pd = pd_server.address().to_string();
+
+    let builder = site
+        .server("master.key")
+        .config("[log-backup]\nmax-flush-interval = '1s'");
+    let _store = builder.pd_endpoints(&pd).start().await.unwrap();
+
+    let destination = site.path().join("log");
+    let path = destination.to_str().unwrap();
+    let start = ["log", "start", path, "--key-file", "backup.key"];
+    let rewrite = ["encryption", "rewrite"];
+
+    assert_failed_with(&site.ctl(&pd, &start), IS_PLAIN);
+    assert!(!destination.exists());
+    assert_failed_with(&site.ctl(&pd, &rewrite), IS_PLAIN);
+
+    // The only store precedes the `pd-server`.
+    assert_eq!(servers(&site, &pd)[1]["protection"], "plain");
+
+    let by_choice = "security.encryption.allow-plaintext-data = true".to_owned();
+    for (settings, protection) in [
+        (by_choice, "plain-by-choice"),
+        (site.config("master.key"), "encrypted"),
+    ] {
+        pd_server.stop().await.unwrap();
+        fs::write(&config, settings).unwrap();
+        pd_server.restart().await.unwrap();
+
+        assert_eq!(servers(&site, &pd)[1]["protection"], protection);
+        site.run(&pd, &rewrite);
+    }
+
+    site.run(&pd, &start);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,13 +208,13 @@ async fn rotation_fails_while_a_store_keeps_the_old_master_key() {
         let output = site.ctl(&pd, &["encryption", "rotate"]);
         assert_failed_with(&output, "keeps its old master key");
     }
-    let before = stores(&site, &pd);
+    let before = servers(&site, &pd);
     assert_ne!(before[0]["master-key"], before[1]["master-key"]);
 
     fs::write(second.config_file(), site.config("next.key")).unwrap();
     site.run(&pd, &["encryption", "rotate"]);
 
-    for store in stores(&site, &pd) {
+    for store in servers(&site, &pd) {
         assert_eq!(store["master-key"], before[0]["master-key"]);
     }
 }
