@@ -25,6 +25,9 @@ pub struct Config {
     /// How long [`RpcClient::connect`](crate::RpcClient::connect) searches for a leader. Default 30
     /// s.
     pub connect_timeout: Duration,
+    /// If set, a search for the leader tells each PD server this name, and the cluster that it
+    /// looks for. Default none.
+    pub caller_component: Option<&'static str>,
 }
 
 impl Config {
@@ -47,6 +50,7 @@ impl Config {
             retry_interval: Duration::from_millis(100),
             retry_interval_max: Duration::from_secs(3),
             connect_timeout: Duration::from_secs(30),
+            caller_component: None,
         }
     }
 

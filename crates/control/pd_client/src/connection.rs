@@ -76,7 +76,9 @@ impl Connection {
     /// Returns whether the member confirms its leadership within `timeout`. Its member list is kept
     /// for the next search.
     pub(crate) async fn still_leads(&self, timeout: Duration) -> bool {
-        match get_members(&self.pd, timeout).await {
+        let request = pdpb::GetMembersRequest::default();
+
+        match get_members(&self.pd, &request, timeout).await {
             Ok(response)
                 if response.get_header().get_cluster_id() == self.cluster_id()
                     && response.get_leader().get_member_id() == self.leader_id() =>
@@ -126,11 +128,11 @@ fn remember_hosts(response: &pdpb::GetMembersResponse) {
 
 async fn get_members(
     client: &pdpb::PdClient,
+    request: &pdpb::GetMembersRequest,
     timeout: Duration,
 ) -> grpcio::Result<pdpb::GetMembersResponse> {
     let options = CallOption::default().timeout(timeout);
-    let request = pdpb::GetMembersRequest::default();
-    client.get_members_async_opt(&request, options)?.await
+    client.get_members_async_opt(request, options)?.await
 }
 
 /// Searches for the PD leader.
@@ -143,6 +145,8 @@ pub(crate) struct Connector {
     pub(crate) endpoints: Vec<String>,
     /// The timeout for one endpoint.
     pub(crate) timeout: Duration,
+    /// See [`Config::caller_component`](crate::Config::caller_component).
+    pub(crate) caller_component: Option<&'static str>,
     pub(crate) timer: Timer,
 }
 
@@ -270,7 +274,9 @@ impl Connector {
     ) -> Result<std::result::Result<(Channel, pdpb::GetMembersResponse), String>> {
         let channel = self.dial(address, cluster_id);
         let client = pdpb::PdClient::new(channel.clone());
-        let members = match get_members(&client, self.timeout).await {
+        let request = self.members_request(cluster_id);
+
+        let members = match get_members(&client, &request, self.timeout).await {
             Ok(members) => members,
             Err(error) => return Ok(Err(format!("{address}: {error}"))),
         };
@@ -292,6 +298,20 @@ impl Connector {
             // gRPC reconnects by itself, perhaps to another cluster. So the channel must name one.
             None => Ok(Ok((self.dial(address, Some(got)), members))),
         }
+    }
+
+    fn members_request(&self, cluster_id: Option<u64>) -> pdpb::GetMembersRequest {
+        let mut request = pdpb::GetMembersRequest::default();
+
+        if let Some(component) = self.caller_component
+            && let Some(cluster_id) = cluster_id
+        {
+            let header = request.mut_header();
+            header.set_cluster_id(cluster_id);
+            header.set_caller_component(component.to_owned());
+        }
+
+        request
     }
 
     fn dial(&self, address: &str, cluster_id: Option<u64>) -> Channel {

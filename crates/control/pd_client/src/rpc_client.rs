@@ -100,6 +100,7 @@ impl RpcClient {
             security,
             endpoints: config.endpoints.clone(),
             timeout: config.request_timeout,
+            caller_component: config.caller_component,
             timer: runtime.timer.clone(),
         };
         let deadline = runtime.clock.now() + config.connect_timeout;

@@ -24,6 +24,7 @@ use grpcio::{
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use kvproto::pdpb::GetMembersRequest;
 use pd::{Backend, PdConfig, Result, guard_routes, rpc_table, until_disconnected};
 use runtime::{Runtime, Timer};
 use security::{
@@ -121,7 +122,7 @@ impl<E: KvEngine> Follower<E> {
         mut sink: DuplexSink<Vec<u8>>,
     ) {
         let result = match method.name {
-            MEMBERS => self.get_members(&mut requests, &mut sink).await,
+            MEMBERS => self.get_members(caller, &mut requests, &mut sink).await,
             // The bytes encode `SERVING`. An empty response would mean `UNKNOWN`.
             HEALTH => respond_unary(&mut requests, &mut sink, vec![8, 1]).await,
             REGISTER => self.register(caller, &mut requests, &mut sink).await,
@@ -132,9 +133,18 @@ impl<E: KvEngine> Follower<E> {
 
     async fn get_members(
         &self,
+        caller: Option<Caller>,
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
+        let request = one_request(requests).await;
+
+        // Without TLS there is no caller, and no certificate to check.
+        let may_be_store = caller.is_none_or(|caller| caller.rights().is_node());
+        if may_be_store && let Ok(request) = request_of::<GetMembersRequest>(&request) {
+            self.roster.record_leader_search(request.get_header());
+        }
+
         // Wait for a leader: most clients cannot use a response without one.
         let leader = self.leader().await;
         if self.roster.member_urls().is_empty() {
@@ -142,7 +152,7 @@ impl<E: KvEngine> Follower<E> {
         }
         let response = self.roster.members_response().await;
         let response = response.map_err(|error| unavailable(error.to_string()))?;
-        respond_unary(requests, sink, bytes_of(&response)?).await
+        send(sink, bytes_of(&response)?).await
     }
 
     /// Records a member's address and forwards its registration. A member registers with all

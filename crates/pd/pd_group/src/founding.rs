@@ -14,7 +14,18 @@
 //!
 //! Servers that are all wiped cannot tell that from a first start. So, with
 //! [`Options::waits_for_init`](crate::Options::waits_for_init), they take these steps only while
-//! `tikv-ctl init` runs against one of them.
+//! `tikv-ctl init` runs against one of them. A server rejects that command while a PD server or a
+//! store of an existing cluster looks for PD at its address.
+
+use std::time::Duration;
+
+/// The `caller_component` with which a store searches for the PD leader. A client may name its
+/// cluster too, but it has no data, and must not block a founding.
+pub const STORE_COMPONENT: &str = "tikv-server-store";
+
+/// A store that has lost its PD calls again within this time: an attempt takes at most 2 s, and the
+/// backoff after it at most 3 s.
+pub(crate) const STORE_RETRY_MAX: Duration = Duration::from_secs(6);
 
 /// What an empty server does next.
 #[derive(Debug, PartialEq, Eq)]

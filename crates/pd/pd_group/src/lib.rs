@@ -32,6 +32,7 @@ mod watchdog;
 
 pub use cluster_control::encryption::Protection;
 pub use fence::FenceRequests;
+pub use founding::STORE_COMPONENT;
 pub use member::{ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start, bootstrap};
 pub use member_dir::{check_metadata_exists, verify_member_log};
 pub use server::{Host, MEMBERS, MEMBERS_MAX, Options, Server};

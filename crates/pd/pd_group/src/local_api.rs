@@ -170,6 +170,11 @@ fn allow_founding<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
         return Err(Error::Refused(reason));
     }
 
+    if roster.may_have_missed_stores() {
+        let reason = "this server has just started, and listens for stores of an existing cluster";
+        return Err(Error::Refused(reason.to_owned()));
+    }
+
     roster.local.record_init();
     Ok(json!("This server may now found a cluster."))
 }

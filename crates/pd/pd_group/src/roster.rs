@@ -15,7 +15,7 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, FutureExt as _, join_all, ready};
-use kvproto::pdpb::{GetMembersResponse, Member};
+use kvproto::pdpb::{GetMembersResponse, Member, RequestHeader};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use pd::Result;
@@ -30,6 +30,7 @@ use crate::channels::address;
 use crate::contacts::Contacts;
 use crate::directory::Identity;
 use crate::displacement::{founded_at, must_stop};
+use crate::founding::{STORE_COMPONENT, STORE_RETRY_MAX};
 use crate::hello::Hello;
 use crate::member::Quarantine;
 use crate::metadata::REGION;
@@ -63,6 +64,8 @@ pub(crate) struct Roster<E: KvEngine> {
     unreachable_since: Mutex<BTreeMap<u64, Instant>>,
     /// The time of the last message from any other member.
     last_contact: Mutex<Option<Instant>>,
+    /// When the server took the role that this roster is for.
+    created_at: Instant,
     clock: Clock,
     /// While this member serves as the PD leader: its term, and its rule for new members.
     serving: Mutex<Option<(u64, Admission)>>,
@@ -102,6 +105,7 @@ impl<E: KvEngine> Roster<E> {
             told_leader: Mutex::default(),
             unreachable_since: Mutex::default(),
             last_contact: Mutex::default(),
+            created_at: local.runtime.clock.now(),
             clock: local.runtime.clock.clone(),
             serving: Mutex::default(),
             me: Mutex::default(),
@@ -142,6 +146,27 @@ impl<E: KvEngine> Roster<E> {
 
     pub(crate) fn displaced_cluster(&self) -> Option<u64> {
         self.contacts.lock().displaced(self.clock.now())
+    }
+
+    /// Records a `GetMembers` request. An empty server must not found a cluster at an address at
+    /// which a store of another cluster looks for its PD.
+    pub(crate) fn record_leader_search(&self, header: &RequestHeader) {
+        // A server that needs no `init` founds its cluster at once. A store's call would stop that
+        // only by chance.
+        let is_empty_and_waits = self.identity.cluster_id == 0 && self.local.waits_for_init;
+
+        let cluster_id = header.get_cluster_id();
+        let is_store = header.get_caller_component() == STORE_COMPONENT;
+
+        if is_empty_and_waits && is_store && cluster_id != 0 {
+            let now = self.clock.now();
+            self.contacts.lock().record_displaced(cluster_id, now);
+        }
+    }
+
+    /// Returns whether a running store may not have called this empty server yet.
+    pub(crate) fn may_have_missed_stores(&self) -> bool {
+        self.local.waits_for_init && self.clock.now() < self.created_at + STORE_RETRY_MAX
     }
 
     fn is_joining(&self) -> bool {

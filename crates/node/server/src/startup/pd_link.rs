@@ -183,6 +183,7 @@ impl PdLink<'_> {
     ) -> pd_client::Result<RpcClient> {
         let mut config = pd_client::Config {
             connect_timeout: Duration::ZERO,
+            caller_component: Some(pd_group::STORE_COMPONENT),
             ..pd_client::Config::new(endpoints)
         };
         if self.serves_http_api {

@@ -1,4 +1,5 @@
-//! What an embedded member learns from a `Hello`: an old copy of its directory, and a live leader.
+//! What a PD server learns from its callers: an old copy of its directory, a live leader, and
+//! whether it may found a cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,13 +11,15 @@ use cluster_control::Floors;
 use data_files::DataFiles;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
-use kvproto::pdpb::GetMembersResponse;
+use kvproto::pdpb::{GetMembersResponse, RequestHeader};
 use pd::PdConfig;
 use runtime::Stepper;
+use test_case::test_case;
 
 use super::{INIT_VALIDITY, Local};
 use crate::channels::Channels;
 use crate::directory::Identity;
+use crate::founding::{STORE_COMPONENT, STORE_RETRY_MAX};
 use crate::hello::Hello;
 use crate::roster::{Damage, Roster};
 use crate::server::{Host, Options};
@@ -150,6 +153,46 @@ fn joining_member_reports_no_leader_that_has_gone_silent() {
 
     stepper.advance(Duration::from_secs(10));
     assert_eq!(roster.has_live_leader().now_or_never(), Some(false));
+}
+
+/// Returns the roster of an empty server that waits for `tikv-ctl init`.
+fn roster_without_cluster(stepper: &Stepper) -> Arc<Roster<MemEngine>> {
+    let options = Options {
+        waits_for_init: true,
+        ..options()
+    };
+    let local = Local::new(&stepper.runtime(), Channels::detached(), &options);
+
+    let identity = Identity {
+        cluster_id: 0,
+        member_id: NO_MEMBER_ID,
+    };
+    Roster::new(identity, MemEngine::new(), &local)
+}
+
+#[test_case(STORE_COMPONENT, CLUSTER_ID => Some(CLUSTER_ID); "store of a cluster")]
+#[test_case(STORE_COMPONENT, 0 => None; "new store")]
+#[test_case("tidb", CLUSTER_ID => None; "client of a cluster")]
+fn cluster_that_blocks_the_founding(component: &str, cluster_id: u64) -> Option<u64> {
+    let stepper = Stepper::new(0);
+    let roster = roster_without_cluster(&stepper);
+
+    let mut header = RequestHeader::default();
+    header.set_cluster_id(cluster_id);
+    header.set_caller_component(component.to_owned());
+    roster.record_leader_search(&header);
+
+    roster.displaced_cluster()
+}
+
+#[test]
+fn empty_server_listens_until_every_store_has_retried() {
+    let stepper = Stepper::new(0);
+    let roster = roster_without_cluster(&stepper);
+    assert!(roster.may_have_missed_stores());
+
+    stepper.advance(STORE_RETRY_MAX);
+    assert!(!roster.may_have_missed_stores());
 }
 
 #[test]

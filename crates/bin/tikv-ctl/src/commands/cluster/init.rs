@@ -83,7 +83,8 @@ fn check_is_new(args: &InitArgs, servers: &BTreeMap<String, PdSelf>) -> anyhow::
     if let Some(cluster_id) = empty_servers.find_map(|server| server.displaced_cluster) {
         bail!(
             "no cluster was founded: servers of cluster {cluster_id} look for their PD at these \
-             addresses; if its data is lost here, run on them: tikv-ctl recover"
+             addresses; mount its disks, or, if its data is lost here, run on them: \
+             tikv-ctl recover; to give up that cluster instead, stop its servers first"
         );
     }
 

@@ -153,18 +153,31 @@ fn without_cluster(servers: &BTreeMap<String, PdSelf>, target: &Target) -> Optio
         return Some(Report::down(vec![problem.to_owned()], next));
     }
 
-    let is_waiting = |server: &PdSelf| server.cluster_id == 0 && server.displaced_cluster.is_none();
+    let is_waiting = |server: &PdSelf| server.cluster_id == 0;
     if servers.len() < target.pd.len() || !servers.values().all(is_waiting) {
         return None;
     }
 
     let problem = "no leader: the PD servers are empty, and wait for a cluster";
-    let next = vec![
-        format!("to found a new cluster: {call} init"),
-        format!("to replace TiKV's PD: {call} take-over"),
+    let mut problems = vec![problem.to_owned()];
+
+    // The steps that lose nothing come first.
+    let mut next = vec![
+        "if their disks are not mounted: mount them, and restart the servers".to_owned(),
         format!("if they have lost their data, and the stores have not: {call} recover"),
+        format!("to replace TiKV's PD: {call} take-over"),
     ];
-    Some(Report::down(vec![problem.to_owned()], next))
+
+    match servers.values().find_map(|server| server.displaced_cluster) {
+        Some(cluster_id) => problems.push(format!(
+            "servers of cluster {cluster_id} look for their PD at these addresses"
+        )),
+        None => next.push(format!(
+            "only if they have never had a cluster, found one: {call} init"
+        )),
+    }
+
+    Some(Report::down(problems, next))
 }
 
 /// Returns the ways to end a fence of PD, the safe one first.
@@ -289,6 +302,17 @@ mod tests {
     #[test_case("pd-ctl delete 'tikv-ctl $(a)'", "pd-ctl delete 'tikv-ctl $(a)'"; "name of a barrier")]
     fn only_the_program_of_a_step_gets_the_flags(step: &str, expected: &str) {
         assert_eq!(with_call(step, "CALL"), expected);
+    }
+
+    #[test]
+    fn status_of_an_empty_pd_advises_init_last() {
+        let empty = r#"{ "cluster-id": 0, "member-id": 0 }"#;
+        let pd = serve(1, move |_| response(200, "", empty));
+
+        let advice = fetch(&target(&[&pd])).next;
+
+        assert!(advice.first().unwrap().contains("mount"), "{advice:?}");
+        assert!(advice.last().unwrap().ends_with(" init"), "{advice:?}");
     }
 
     #[test]

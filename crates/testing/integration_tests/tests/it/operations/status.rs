@@ -167,6 +167,39 @@ fn wiped_servers_found_no_cluster_while_a_store_of_the_old_one_looks_for_pd() {
 }
 
 #[test]
+fn wiped_separate_pd_founds_no_cluster_while_a_store_of_the_old_one_runs() {
+    const REFUSAL: &str = "look for their PD at these addresses";
+    const PD: usize = 0;
+    const STORE: usize = 1;
+
+    let mut site = Site::new(1, 1);
+    site.start(PD, "--wait-for-init");
+    site.run("init");
+    site.start_serving(STORE, &format!("--pd-endpoints {}", site.machines[PD].pd));
+
+    // `init` does not wait for the store's next call: PD must do that.
+    site.wipe(PD);
+    site.restart(PD);
+    site.fails("init", REFUSAL);
+
+    let (_, report) = site.ctl("status");
+    assert!(report.contains(REFUSAL), "{report}");
+    assert!(report.contains(" recover"), "{report}");
+    assert!(!report.contains(" init"), "{report}");
+
+    // A store that has restarted knows its cluster only from its data directory.
+    site.kill(STORE);
+    site.wipe(PD);
+    site.restart(STORE);
+    site.until_logged(STORE, "waiting for PD");
+    site.restart(PD);
+    site.fails("init", REFUSAL);
+
+    site.kill(STORE);
+    site.until("PD has forgotten the store", || site.ctl("init").0 == 0);
+}
+
+#[test]
 fn replacement_is_ready_only_with_all_its_voters_and_a_server_alone_is_not() {
     let mut site = Site::joined(3);
     site.split();
