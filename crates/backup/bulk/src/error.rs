@@ -178,8 +178,9 @@ impl From<grpcio::Error> for Failure {
         let is_disk_full = status.message().contains("DiskSpaceNotEnough");
         match status.code() {
             RpcStatusCode::UNIMPLEMENTED => Error::Unsupported(error.to_string()).into(),
-            RpcStatusCode::INVALID_ARGUMENT => Error::rejected(error.to_string()).into(),
-            RpcStatusCode::PERMISSION_DENIED => Error::rejected(status.message()).into(),
+            RpcStatusCode::INVALID_ARGUMENT | RpcStatusCode::PERMISSION_DENIED => {
+                Error::rejected(status.message()).into()
+            }
             _ if is_disk_full => Error::Rejected(error.to_string()).into(),
             RpcStatusCode::UNAVAILABLE => Failure::Disconnected(error.to_string()),
             _ => Failure::Transient(error.to_string()),

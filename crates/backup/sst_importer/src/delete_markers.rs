@@ -95,7 +95,7 @@ fn hides_until_collected(record: &WriteRef<'_>, commit_ts: TimeStamp) -> bool {
 }
 
 /// A raw value of API V1 may parse as a marker by chance, but its key is not encoded.
-fn is_encoded(data_key: &[u8]) -> bool {
+pub(crate) fn is_encoded(data_key: &[u8]) -> bool {
     keys::origin_key(data_key).is_ok_and(|key| Key::raw_from_encoded(key).is_ok())
 }
 

@@ -186,6 +186,7 @@ impl<E: KvEngine> Importer<E> {
         Ok(Target {
             engine: parts.engine.kv_engine().clone(),
             staged: parts.staged.clone(),
+            api_version: parts.api_version,
             region,
             meta: meta.clone(),
         })

@@ -10,6 +10,7 @@ mod importer;
 mod rewrite;
 mod service;
 mod sst_builder;
+mod txn_entries;
 mod unchanged;
 mod write;
 

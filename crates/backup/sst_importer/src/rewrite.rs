@@ -9,6 +9,7 @@ use txn_types::{Key, KeyRange, TS_LEN, TimeStamp, WriteRef};
 use crate::delete_markers::BelowMarker;
 use crate::error::{Error, Result};
 use crate::sst_builder::{SstBuilder, Target};
+use crate::txn_entries::SharedKey;
 
 struct Rewrite<'a> {
     rule: &'a RewriteRule,
@@ -147,6 +148,14 @@ pub(crate) fn stage<E: KvEngine>(
 ) -> Result<Option<Range>> {
     let rewrite = Rewrite::of(request)?;
     let mut builder = SstBuilder::new(target, request.get_sst().get_cf_name())?;
+
+    // Not every client marks a raw file, and no file may change a long value in place. The record
+    // in a transactional backup may differ from the stored one in its hints.
+    let keeps_values = builder.cf() == Cf::Default && rewrite.new_ts().is_none();
+    if request.get_is_raw_kv() || keeps_values {
+        builder.set_shared_key(SharedKey::AllowedIfUnchanged)?;
+    }
+
     let mut copied = Ok(true);
     let mut visit = |key: &[u8], value: &[u8]| {
         copied = rewrite.copy((key, value), &target.region, &mut builder);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_version::ApiVersion;
 use engine_traits::{Cf, Compression, FileWriter, KvEngine};
 use kvproto::import_sstpb::{Range, SSTMeta};
 use raftstore::{SstId, StagedSsts, TempFile};
@@ -9,12 +10,15 @@ use txn_types::KeyRange;
 
 use crate::delete_markers::{self, BelowMarker};
 use crate::error::{Error, Result};
+use crate::txn_entries::SharedKey;
 
 /// The region for which a call stages files.
 #[derive(Clone)]
 pub(crate) struct Target<E> {
     pub(crate) engine: E,
     pub(crate) staged: Arc<StagedSsts>,
+    /// The API version of the store.
+    pub(crate) api_version: ApiVersion,
     pub(crate) region: KeyRange,
     pub(crate) meta: SSTMeta,
 }
@@ -22,6 +26,7 @@ pub(crate) struct Target<E> {
 pub(crate) struct SstBuilder<E> {
     target: Target<E>,
     id: SstId,
+    shared_key: SharedKey,
     /// `None` until the first entry.
     file: Option<(Box<dyn FileWriter>, TempFile)>,
     first_key: Vec<u8>,
@@ -36,6 +41,7 @@ impl<E: KvEngine> SstBuilder<E> {
         Ok(SstBuilder {
             id: SstId::of(&target.meta).map_err(Error::Invalid)?,
             target,
+            shared_key: SharedKey::Allowed,
             file: None,
             first_key: Vec::new(),
             last_key: vec![keys::DATA_PREFIX],
@@ -44,6 +50,12 @@ impl<E: KvEngine> SstBuilder<E> {
 
     pub(crate) fn cf(&self) -> Cf {
         self.id.cf()
+    }
+
+    /// Sets the rule for the entries that follow. Without one, all keys are allowed.
+    pub(crate) fn set_shared_key(&mut self, rule: SharedKey) -> Result<()> {
+        self.shared_key = rule.in_region(&self.target)?;
+        Ok(())
     }
 
     /// Appends an entry, or a deletion. `key` has no data prefix.
@@ -71,6 +83,10 @@ impl<E: KvEngine> SstBuilder<E> {
         };
         self.last_key.truncate(1);
         self.last_key.extend_from_slice(key);
+
+        self.shared_key
+            .check(engine, self.id.cf(), &self.last_key, value)?;
+
         Ok(match value {
             Some(value) => writer.put(&self.last_key, value),
             None => writer.delete(&self.last_key),
@@ -112,6 +128,7 @@ pub(crate) mod tests {
         Target {
             engine: MemEngine::new(),
             staged: StagedSsts::open(dir.path().to_owned(), DataFiles::plain()),
+            api_version: ApiVersion::V1,
             region: KeyRange::new(b"b", b"y"),
             meta,
         }

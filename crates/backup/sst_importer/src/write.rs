@@ -16,6 +16,7 @@ use crate::delete_markers::{self, BelowMarker};
 use crate::error::{Error, Result};
 use crate::importer::Importer;
 use crate::sst_builder::{SstBuilder, Target, UNORDERED};
+use crate::txn_entries::SharedKey;
 
 fn expect_chunk(is_expected: bool) -> Result<()> {
     match is_expected {
@@ -150,6 +151,8 @@ impl<E: KvEngine> Importer<E> {
         let (first, parts) = (stream.try_next().await?.unwrap_or_default(), &self.0.parts);
         expect_chunk(first.has_meta())?;
         let mut encoder = Encoder::new(&self.admit(first.get_meta()).await?, parts.api_version)?;
+        encoder.default.set_shared_key(SharedKey::Rejected)?;
+
         while let Some(request) = stream.try_next().await? {
             expect_chunk(request.has_batch())?;
             self.check_disk()?;
@@ -171,6 +174,7 @@ impl<E: KvEngine> Importer<E> {
             staged,
             region,
             meta,
+            ..
         } = &target;
         if staged.path(&id).exists() {
             return Err(Error::Invalid(format!("the SST {id} is staged already")));
@@ -188,8 +192,21 @@ impl<E: KvEngine> Importer<E> {
             return Err(Error::invalid("the SST does not match its CRC32"));
         }
         engine.sync_file(file.on_disk())?;
+
+        // An upload does not tell its kind, but no file may change a long value in place.
+        let shared_key = match id.cf() {
+            Cf::Default => SharedKey::AllowedIfUnchanged.in_region(&target)?,
+            Cf::Lock | Cf::Write | Cf::Raft => SharedKey::Allowed,
+        };
+
         // Reading also finds a malformed block that has a valid checksum.
-        engine.read_file(temp.path(), b"", &mut |_, _| true)?;
+        let mut checked = Ok(());
+        engine.read_file(temp.path(), b"", &mut |key: &[u8], value: &[u8]| {
+            checked = shared_key.check(engine, id.cf(), key, Some(value));
+            checked.is_ok()
+        })?;
+        checked?;
+
         let (start, end) = (
             keys::data_key(&region.start),
             keys::data_end_key(&region.end),
