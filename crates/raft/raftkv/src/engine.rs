@@ -36,7 +36,7 @@ use crate::gaps::GapAnnouncer;
 use crate::inbox::Inbox;
 use crate::regions::{RegionView, Regions, stamp};
 use crate::resolved_ts::Resolver;
-use crate::split_check::{Halve, SplitConfig};
+use crate::split_check::{Halve, SplitConfig, round_to_boundary};
 use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests};
 
 /// A [`kv::Engine`] whose regions are replicated with Raft.
@@ -624,12 +624,17 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
             self.read_via_peer(SnapshotContext::new(ctx.clone()), |_, view| Ok(view.region));
         async move {
             let region = region.await?;
-            for key in &keys {
+
+            for key in &mut keys {
                 check_key(&region, key.as_encoded())?;
+                *key = Key::from_encoded_slice(round_to_boundary(key.as_encoded()));
             }
+
             keys.sort();
             keys.dedup();
-            keys.retain(|key| key.as_encoded() != region.get_start_key());
+
+            // A rounded key precedes a region that an earlier release began among versions.
+            keys.retain(|key| key.as_encoded() > region.get_start_key());
             if keys.is_empty() {
                 return Ok(vec![region]);
             }

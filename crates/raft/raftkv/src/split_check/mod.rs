@@ -29,6 +29,7 @@ use runtime::{Shutdown, Timer};
 use txn_types::Key;
 
 use self::split_keys::Amount;
+pub(crate) use self::split_keys::round_to_boundary;
 use crate::engine::{Inner, RaftEngine};
 use crate::regions::RegionView;
 

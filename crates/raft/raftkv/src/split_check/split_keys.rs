@@ -8,8 +8,6 @@ use kvproto::metapb::Region;
 
 use super::Limits;
 
-/// Length of the timestamp suffix of a key.
-const TIMESTAMP_BYTES: usize = 8;
 /// Minimum number of samples kept to find the middle of a large region.
 const PARTS: usize = 512;
 
@@ -119,7 +117,7 @@ fn scan(
         };
         let bytes = (next.key().len() + next.value().len()) as u64;
         // The iterator bounds admit only data keys.
-        let key = without_timestamp(keys::origin_key(next.key()).unwrap_or_default());
+        let key = round_to_boundary(keys::origin_key(next.key()).unwrap_or_default());
         let begins = last.as_deref().is_some_and(|last| last != key);
         if begins || last.is_none() {
             let last = last.get_or_insert_default();
@@ -136,13 +134,15 @@ fn scan(
     Ok(())
 }
 
-/// Strips the timestamp from a memcomparable key. An unversioned raw key is either not
-/// memcomparable and returned unchanged, or truncated to a prefix. The split falls between two keys
-/// in both cases.
-fn without_timestamp(key: &[u8]) -> &[u8] {
+/// Rounds a key that lies among the versions of an encoded key down to that key. Any other key is
+/// returned unchanged.
+///
+/// A boundary there would separate the lock, the write records and the long values of one key. The
+/// form alone decides, because a transaction may write the key after the split.
+pub(crate) fn round_to_boundary(key: &[u8]) -> &[u8] {
     match encoded_prefix_len(key) {
-        Ok(length) if length + TIMESTAMP_BYTES == key.len() => &key[..length],
-        _ => key,
+        Ok(length) => &key[..length],
+        Err(_) => key,
     }
 }
 

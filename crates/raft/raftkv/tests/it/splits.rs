@@ -129,3 +129,21 @@ fn flashback_is_prepared_again_after_another_part_has_finished_it() {
     prepare("z").unwrap();
     prepare("a").unwrap_err();
 }
+
+#[test]
+fn split_keys_among_the_versions_of_a_key_are_rounded_down_to_it() {
+    let (stepper, network) = three();
+    let region = lead(&stepper, &network, 1, "a");
+
+    let user_key = Key::from_raw(b"m");
+    let version = user_key.clone().append_ts(7.into());
+    let successor = Key::from_encoded([user_key.as_encoded(), b"\0".as_slice()].concat());
+
+    let engine = network.engine(1);
+    let split = engine.split_region(context(&region, 1), vec![version, successor, encoded("x")]);
+    let parts = stepper.block_on(split).unwrap();
+
+    let starts: Vec<&[u8]> = parts.iter().map(Region::get_start_key).collect();
+    let expected: [&[u8]; 3] = [b"", user_key.as_encoded(), b"x"];
+    assert_eq!(starts, expected);
+}

@@ -3,6 +3,7 @@
 //! [`crate::commands::regions::operator`] talks to PD.
 
 use anyhow::bail;
+use codec::bytes::encoded_prefix_len;
 use serde_json::{Value, json};
 
 use crate::commands::regions::list::known;
@@ -70,6 +71,16 @@ impl Change {
                     [key, &region.start_key, &region.end_key].map(|key| names.show(key));
                 bail!(
                     "region {id} does not contain \"{key}\": its range is \"{start}\" to \"{end}\""
+                );
+            }
+            // The store would round the key down, and the wait for this boundary would time out.
+            Change::Split(Some(key))
+                if encoded_prefix_len(key).is_ok_and(|len| len < key.len()) =>
+            {
+                bail!(
+                    "\"{}\" lies among the versions of a transactional key, which must stay in one \
+                     region; split at that key without --raw, or at another raw key",
+                    names.show(key)
                 );
             }
             // PD knows the neighbours, and the boundaries that must stay.
