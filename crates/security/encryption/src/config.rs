@@ -154,6 +154,17 @@ impl Config {
     pub fn validate(&self) -> Vec<ConfigProblem> {
         let mut problems = Vec::new();
         if !self.is_enabled() {
+            // An operator that names a master key expects encryption, and has missed the cipher.
+            if self.master_key != MasterKeyConfig::Plaintext && !self.allow_plaintext_data {
+                problems.push(ConfigProblem {
+                    key: "data-encryption-method",
+                    value: "\"plaintext\"".to_owned(),
+                    allowed: "a cipher such as \"aes256-ctr\", or else the server would write \
+                              plain text despite its master key; to turn encryption off, set \
+                              allow-plaintext-data = true"
+                        .to_owned(),
+                });
+            }
             return problems;
         }
 
@@ -207,11 +218,22 @@ mod tests {
     #[test_case("master-key = { type = 'program', command = ['cat', 'key'] }", &[])]
     #[test_case("data-key-rotation-period = '0s'", &["master-key.type", "data-key-rotation-period"])]
     fn settings_are_checked_only_with_a_cipher(settings: &str, expected: &[&str]) {
-        let plain: Config = toml::from_str(settings).unwrap();
+        let plain = format!("allow-plaintext-data = true\n{settings}");
+        let plain: Config = toml::from_str(&plain).unwrap();
         assert_eq!(plain.validate(), []);
 
         let encrypted: Config = toml::from_str(&format!("{CIPHER}{settings}")).unwrap();
         let keys = Vec::from_iter(encrypted.validate().into_iter().map(|problem| problem.key));
+        assert_eq!(keys, expected);
+    }
+
+    #[test_case("", &[])]
+    #[test_case("previous-master-key = { type = 'file', path = 'key' }", &[])]
+    #[test_case("master-key = { type = 'file', path = 'key' }", &["data-encryption-method"])]
+    fn master_key_needs_a_cipher(settings: &str, expected: &[&str]) {
+        let config: Config = toml::from_str(settings).unwrap();
+
+        let keys = Vec::from_iter(config.validate().into_iter().map(|problem| problem.key));
         assert_eq!(keys, expected);
     }
 

@@ -275,7 +275,7 @@ async fn start_without_the_right_keys_changes_no_byte() {
     assert_rejected(no_key, "is encrypted: set security.encryption.master-key").await;
 
     let no_cipher = right_key.replace("data-encryption-method", "# data-encryption-method");
-    assert_rejected(&no_cipher, "the server would now write plain text").await;
+    assert_rejected(&no_cipher, "would write plain text despite its master key").await;
 
     let elsewhere = site.0.path().join("DATA-KEYS");
     fs::rename(data.join("DATA-KEYS"), &elsewhere).unwrap();
