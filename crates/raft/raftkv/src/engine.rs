@@ -627,7 +627,9 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
 
             for key in &mut keys {
                 check_key(&region, key.as_encoded())?;
-                *key = Key::from_encoded_slice(round_to_boundary(key.as_encoded()));
+
+                let boundary = round_to_boundary(&engine.inner.engine, key.as_encoded())?;
+                *key = Key::from_encoded_slice(boundary);
             }
 
             keys.sort();

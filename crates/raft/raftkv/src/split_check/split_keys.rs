@@ -5,9 +5,12 @@
 use codec::bytes::encoded_prefix_len;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, Iterable};
 use kvproto::metapb::Region;
+use txn_types::KeyRange;
 
 use super::Limits;
 
+/// Length of the timestamp suffix of a key.
+const TIMESTAMP_BYTES: usize = 8;
 /// Minimum number of samples kept to find the middle of a large region.
 const PARTS: usize = 512;
 
@@ -117,7 +120,7 @@ fn scan(
         };
         let bytes = (next.key().len() + next.value().len()) as u64;
         // The iterator bounds admit only data keys.
-        let key = round_to_boundary(keys::origin_key(next.key()).unwrap_or_default());
+        let key = without_timestamp(keys::origin_key(next.key()).unwrap_or_default());
         let begins = last.as_deref().is_some_and(|last| last != key);
         if begins || last.is_none() {
             let last = last.get_or_insert_default();
@@ -134,16 +137,37 @@ fn scan(
     Ok(())
 }
 
-/// Rounds a key that lies among the versions of an encoded key down to that key. Any other key is
-/// returned unchanged.
-///
-/// A boundary there would separate the lock, the write records and the long values of one key. The
-/// form alone decides, because a transaction may write the key after the split.
-pub(crate) fn round_to_boundary(key: &[u8]) -> &[u8] {
+/// Strips the timestamp from a memcomparable key. An unversioned raw key is either not
+/// memcomparable and returned unchanged, or truncated to a prefix. The split falls between two keys
+/// in both cases.
+fn without_timestamp(key: &[u8]) -> &[u8] {
     match encoded_prefix_len(key) {
-        Ok(length) => &key[..length],
-        Err(_) => key,
+        Ok(length) if length + TIMESTAMP_BYTES == key.len() => &key[..length],
+        _ => key,
     }
+}
+
+/// Rounds a split key down to the encoded key that it begins with, if the store has a lock or a
+/// write record of that key. The split would separate them from each other, or from a long value.
+///
+/// The form alone must not decide: raw keys may share such a prefix, and outgrow any region.
+pub(crate) fn round_to_boundary<'k>(
+    engine: &impl Iterable,
+    key: &'k [u8],
+) -> engine_traits::Result<&'k [u8]> {
+    let encoded_key = match encoded_prefix_len(key) {
+        Ok(length) if length < key.len() => &key[..length],
+        _ => return Ok(key),
+    };
+    let entries = KeyRange::with_prefix(&keys::data_key(encoded_key));
+
+    for cf in [Cf::Lock, Cf::Write] {
+        let options = IterOptions::between(entries.start.clone(), entries.end.clone());
+        if engine.iter(cf, options)?.seek_to_first()? {
+            return Ok(encoded_key);
+        }
+    }
+    Ok(key)
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_mem::MemEngine;
+use engine_traits::Cf;
 use futures::future::join_all;
-use kv::{Engine as _, Error, LocalRegion, Snapshot as _, SnapshotContext};
+use kv::{Engine as _, Error, LocalRegion, Modify, Snapshot as _, SnapshotContext, WriteData};
 use kvproto::metapb::Region;
 use raftkv::RaftEngine;
 use runtime::Stepper;
@@ -139,11 +140,19 @@ fn split_keys_among_the_versions_of_a_key_are_rounded_down_to_it() {
     let version = user_key.clone().append_ts(7.into());
     let successor = Key::from_encoded([user_key.as_encoded(), b"\0".as_slice()].concat());
 
+    // No transaction has written the key with which this raw key begins.
+    let raw_key = Key::from_encoded([Key::from_raw(b"x").as_encoded(), b"1".as_slice()].concat());
+
     let engine = network.engine(1);
-    let split = engine.split_region(context(&region, 1), vec![version, successor, encoded("x")]);
+    let record = Modify::Put(Cf::Write, version.clone(), b"record".to_vec());
+    let written = kv::write(&engine, context(&region, 1), WriteData::new(vec![record]));
+    stepper.block_on(written).unwrap();
+
+    let split_keys = vec![version, successor, raw_key.clone()];
+    let split = engine.split_region(context(&region, 1), split_keys);
     let parts = stepper.block_on(split).unwrap();
 
     let starts: Vec<&[u8]> = parts.iter().map(Region::get_start_key).collect();
-    let expected: [&[u8]; 3] = [b"", user_key.as_encoded(), b"x"];
+    let expected: [&[u8]; 3] = [b"", user_key.as_encoded(), raw_key.as_encoded()];
     assert_eq!(starts, expected);
 }
