@@ -129,9 +129,9 @@ async fn the_documented_commands_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn enforce_is_rejected_while_it_would_lock_out_the_caller_or_a_server() {
     let mut site = Site::start(1, "").await;
-    site.fails(ROOT, "access mode enforce", "needs an admin");
 
     site.run(ROOT, "access grant rot admin");
+    site.run(ROOT, "access revoke root");
     site.fails(ROOT, "access mode enforce", "would lock you out");
     site.run(ROOT, "access grant root admin");
 

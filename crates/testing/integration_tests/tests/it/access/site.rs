@@ -84,12 +84,13 @@ impl Site {
         site
     }
 
-    /// Starts a server. After the first one, it undoes the policy of a new cluster.
+    /// Starts a server. After the first one, it sets the mode `off`, with [`ROOT`] as the admin.
     pub(super) async fn add(&mut self, server: ServerBuilder) {
         self.servers.push(server.start().await.unwrap());
 
         if self.servers.len() == 1 {
             self.run("node", "access mode off");
+            self.run("node", "access grant root admin");
             self.run("node", "access revoke admin");
         }
     }
@@ -129,7 +130,7 @@ impl Site {
 
     /// Makes the grants, such as `app write --prefix a/`, and enforces them.
     pub(super) fn enforce(&self, grants: &[&str]) {
-        for grant in ["root admin"].iter().chain(grants) {
+        for grant in grants {
             self.run(ROOT, &format!("access grant {grant}"));
         }
         self.run(ROOT, "access mode enforce");

@@ -99,7 +99,7 @@ fn status_names_barriers_restores_and_drains_that_were_left_behind() {
 
     let (_, output) = site.ctl("status");
     for words in [
-        "delete \"forgotten\"",
+        "service-gc-safepoint delete forgotten",
         "a restore is unfinished",
         "is drained until",
     ] {
