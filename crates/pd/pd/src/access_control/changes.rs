@@ -149,11 +149,13 @@ fn log_change(caller: &Caller, before: &Policy, after: &Policy) {
 
     for grant in after.grants.difference(&before.grants) {
         let shown = logger::Redacted(grant);
-        tracing::info!(caller, name = grant.name, grant = %shown, "audit: role granted");
+        let role = grant.role;
+        tracing::info!(caller, name = grant.name, %role, grant = %shown, "audit: role granted");
     }
     for grant in before.grants.difference(&after.grants) {
         let shown = logger::Redacted(grant);
-        tracing::info!(caller, name = grant.name, grant = %shown, "audit: role revoked");
+        let role = grant.role;
+        tracing::info!(caller, name = grant.name, %role, grant = %shown, "audit: role revoked");
     }
     if before.mode != after.mode {
         tracing::info!(caller, mode = %after.mode, "audit: access mode changed");
