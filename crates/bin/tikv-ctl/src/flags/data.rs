@@ -34,6 +34,9 @@ pub(crate) enum RawOp {
         start: String,
         /// End key (exclusive)
         end: String,
+        /// Accept an empty START (from the first raw key) or an empty END (through the last one)
+        #[arg(long)]
+        unbounded: bool,
     },
     /// Scan a range of raw keys
     Scan(ScanArgs),

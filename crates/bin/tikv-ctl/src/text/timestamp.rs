@@ -15,6 +15,10 @@ use crate::text::output::Output;
 /// How far PD may be ahead of the clock of this machine.
 const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
+/// How far PD's timestamps and the clock of this machine may differ for an age. It leaves room for
+/// the 5 s by which timestamps run ahead after a PD failover.
+const AGE_SKEW_MAX_MS: u64 = 7_000;
+
 /// Nothing was written before 2001.
 const PHYSICAL_MS_MIN: u64 = 1_000_000_000_000;
 
@@ -35,13 +39,52 @@ pub(crate) fn show(ts: u64) -> String {
 
 /// Parses a timestamp or a time, which stands for the last timestamp of its millisecond. So the
 /// printed time of a commit includes that commit.
-pub(crate) fn parse(text: &str) -> anyhow::Result<TimeStamp> {
-    Ok(TimeSpec::parse(text, Clock::system().unix_millis())?.last())
+fn parse_at(text: &str, now_ms: u64) -> anyhow::Result<TimeStamp> {
+    Ok(TimeSpec::parse(text, now_ms)?.last())
+}
+
+/// Like [`parse_at`], but an age counts back from a new timestamp of the cluster's PD.
+pub(crate) async fn parse(text: &str, target: &Target) -> anyhow::Result<TimeStamp> {
+    let clock = Clock::system();
+    let ts = parse_at(text, clock.unix_millis())?;
+
+    // Only an age depends on the present.
+    let is_age = parse_at(text, 0).ok() != Some(ts);
+    if !is_age {
+        return Ok(ts);
+    }
+
+    let client = connect(target).await?;
+    let pd_now = client.timestamp().await?;
+    count_back(text, pd_now, clock.unix_millis())
+}
+
+/// Returns the timestamp that lies `age` before `pd_now`.
+///
+/// Timestamps that are ahead of PD's own clock do not keep pace with time, so they cannot measure
+/// an age. The clock of this machine, `local_ms`, reveals that.
+fn count_back(age: &str, pd_now: TimeStamp, local_ms: u64) -> anyhow::Result<TimeStamp> {
+    let ts = parse_at(age, pd_now.physical())?;
+
+    // `now` needs no clock, and must not name a timestamp that PD has yet to give out.
+    if ts >= pd_now {
+        return Ok(pd_now);
+    }
+
+    let skew_ms = local_ms.abs_diff(pd_now.physical());
+    ensure!(
+        skew_ms <= AGE_SKEW_MAX_MS,
+        "the age {age} could name the wrong time, because PD's timestamps and the clock of this \
+         machine differ by {} s; pass a timestamp that the cluster has given out, or correct the \
+         clock that is wrong; `tikv-ctl timestamp` compares them",
+        skew_ms / 1000
+    );
+    Ok(ts)
 }
 
 /// Like [`parse`], but rejects a small number, at which all keys would look absent.
-pub(crate) fn parse_for_read(text: &str) -> anyhow::Result<TimeStamp> {
-    let ts = parse(text)?;
+pub(crate) async fn parse_for_read(text: &str, target: &Target) -> anyhow::Result<TimeStamp> {
+    let ts = parse(text, target).await?;
 
     ensure!(
         ts.physical() >= PHYSICAL_MS_MIN,
@@ -50,11 +93,12 @@ pub(crate) fn parse_for_read(text: &str) -> anyhow::Result<TimeStamp> {
     Ok(ts)
 }
 
-/// Like [`parse`], but rejects the future, for a command that has no cluster to ask.
+/// Like [`parse_at`], but rejects the future, for a command that has no cluster to ask.
 pub(crate) fn parse_past(text: &str) -> anyhow::Result<TimeStamp> {
-    let ts = parse(text)?;
+    let now_ms = Clock::system().unix_millis();
+    let ts = parse_at(text, now_ms)?;
 
-    let latest_ms = Clock::system().unix_millis() + CLOCK_SKEW_MAX_MS;
+    let latest_ms = now_ms + CLOCK_SKEW_MAX_MS;
     ensure!(
         ts.physical() <= latest_ms,
         "{} is in the future",
@@ -102,9 +146,9 @@ mod tests {
 
     #[test]
     fn time_needs_its_zone() {
-        let physical = |text| parse(text).ok().map(TimeStamp::physical);
+        let physical = |text| parse_at(text, 0).ok().map(TimeStamp::physical);
 
-        assert_eq!(parse("10").unwrap(), 10.into());
+        assert_eq!(parse_at("10", 0).unwrap(), 10.into());
         assert_eq!(
             physical("2025-11-22T17:00:00.123Z"),
             Some(1_763_830_800_123)
@@ -115,6 +159,24 @@ mod tests {
         );
         assert_eq!(physical("2025-11-22 18:00:00"), None);
         assert_eq!(physical("1969-01-01T00:00:00Z"), None);
+    }
+
+    #[test]
+    fn age_counts_back_from_pd_unless_the_clocks_disagree() {
+        let pd_ms = 1_763_830_800_000;
+        let pd_now = TimeStamp::compose(pd_ms, 7);
+
+        for local_ms in [pd_ms - 5_000, pd_ms, pd_ms + 5_000] {
+            let ts = count_back("4s", pd_now, local_ms).unwrap();
+            assert_eq!(ts.physical(), pd_ms - 4_000);
+        }
+
+        for local_ms in [pd_ms - 3_600_000, pd_ms + 3_600_000] {
+            let error = count_back("4s", pd_now, local_ms).unwrap_err();
+            assert!(error.to_string().contains("differ by 3600 s"), "{error}");
+
+            assert_eq!(count_back("now", pd_now, local_ms).unwrap(), pd_now);
+        }
     }
 
     #[test]

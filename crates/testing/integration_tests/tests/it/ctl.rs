@@ -104,9 +104,19 @@ async fn raw_keys() {
     assert!(error.contains("not written: the value is 2"), "{error}");
     ctl.says(&["raw", "delete", "a"]);
     ctl.says(&["raw", "delete-range", "b", "d"]);
+
+    for [start, end] in [["e", ""], ["", "e"], ["", ""]] {
+        let error = ctl.complains(&["raw", "delete-range", start, end]);
+        assert!(error.contains("pass --unbounded"), "{error}");
+    }
+
     let left = ctl.says(&["raw", "scan", "--keys-only"]);
     assert_eq!(left, "d\nk\n(2 found)");
     assert_eq!(ctl.says(&["--hex", "raw", "get", "64"]), "d");
+
+    ctl.says(&["raw", "delete-range", "e", "", "--unbounded"]);
+    assert_eq!(ctl.says(&["raw", "scan", "--keys-only"]), "d\n(1 found)");
+
     server.stop().await.unwrap();
 }
 

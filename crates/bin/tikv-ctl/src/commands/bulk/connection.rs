@@ -21,7 +21,7 @@ use crate::text::progress::{Progress, time_left, time_left_words};
 /// The terminal of a bulk command, and the cluster that its flags name.
 pub(super) struct Console {
     pub(super) style: Style,
-    target: Target,
+    pub(super) target: Target,
     progress: Arc<Mutex<Progress>>,
 }
 

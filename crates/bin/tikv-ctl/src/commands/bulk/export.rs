@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bulk::Totals;
+use futures::executor::block_on;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -61,7 +62,7 @@ fn write(console: &Console, args: &ExportArgs, output: &mut dyn Write) -> anyhow
     let ts = args
         .at
         .as_deref()
-        .map(timestamp::parse_for_read)
+        .map(|time| block_on(timestamp::parse_for_read(time, &console.target)))
         .transpose()?;
     let cluster = console.connect()?;
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bulk::{Location, PointRestore, Restore, RestoreOptions, RestoreSummary, TimeStamp};
+use futures::executor::block_on;
 use serde_json::json;
 
 use super::advice::{self, Job};
@@ -37,9 +38,13 @@ pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Outpu
     options.allows_gaps = args.allow_gaps;
 
     if let Some(time) = &args.to_time {
+        // The restore may have yet to create the keyspace, and an age needs only PD.
+        let mut target = console.target.clone();
+        target.keyspace = None;
+
         let ts = match time.as_str() {
             "latest" => TimeStamp::max(),
-            time => timestamp::parse(time)?,
+            time => block_on(timestamp::parse(time, &target))?,
         };
         return restore_point(console, &locations, ts, &options);
     }

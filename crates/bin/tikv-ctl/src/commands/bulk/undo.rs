@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use bulk::{ApiVersion, TimeStamp, Undo, UndoCounts, UndoOptions};
+use futures::executor::block_on;
 use serde_json::json;
 
 use super::backup::location_of;
@@ -35,7 +36,7 @@ fn options_of(console: &Console, target: &Target, args: &UndoArgs) -> anyhow::Re
     Ok(UndoOptions {
         kind: kind_of(args.raw),
         range: range_of(&args.range, console.style)?,
-        ts: timestamp::parse_for_read(&args.to_time)?,
+        ts: block_on(timestamp::parse_for_read(&args.to_time, target))?,
         skips_verification: args.skip_verify,
         log: log.transpose()?,
     })

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bulk::require_no_gap;
 use client::{
     Client, ColumnFamily, Config, Gateway, Pairs, Scan, Snapshot, TimeStamp, Transaction,
@@ -136,9 +136,21 @@ impl Data {
                 raw.delete(self.bytes(&key)?).await?;
                 Output::done("removed")
             }
-            RawOp::DeleteRange { start, end } => {
+            RawOp::DeleteRange {
+                start,
+                end,
+                unbounded,
+            } => {
                 let start_key = self.bytes(&start)?;
                 let end_key = self.bytes(&end)?;
+
+                // An unset variable of a script arrives as an empty bound.
+                let has_both_bounds = !start_key.is_empty() && !end_key.is_empty();
+                ensure!(
+                    has_both_bounds || unbounded,
+                    "nothing was deleted: an empty bound would delete all raw keys on its side; \
+                     name both bounds, or pass --unbounded"
+                );
 
                 match &end_key[..] {
                     [] => raw.delete_range(start_key..).await?,
@@ -279,7 +291,7 @@ impl Data {
 
     /// Returns a snapshot at a past time, unless a range deletion or an ingest has changed `range`.
     async fn past(&mut self, time: &str, range: &KeyRange) -> anyhow::Result<Snapshot> {
-        let ts = timestamp::parse_for_read(time)?;
+        let ts = timestamp::parse_for_read(time, &self.target).await?;
         let gateway = Gateway(self.client().await?);
         let snapshot = gateway.snapshot_at(ts).await?;
 

@@ -40,12 +40,15 @@ pub(crate) async fn run(
     target: &Target,
 ) -> anyhow::Result<ExitCode> {
     let span = span_of(args, style)?;
-    let position = position_of(args)?;
+    let position = position_of(args, target).await?;
     if let Some(path) = &args.state {
         claim_state(path, &subject_of(args, style, target)?)?;
     }
     let options = options_of(args, position)?;
-    let until = args.until.as_deref().map(timestamp::parse).transpose()?;
+    let until = match &args.until {
+        Some(time) => Some(timestamp::parse(time, target).await?),
+        None => None,
+    };
 
     let client = connect(target).await?;
 
@@ -117,9 +120,12 @@ async fn warn_of_keyspaces(target: &Target) -> anyhow::Result<()> {
 }
 
 /// Returns the position at which the watch resumes, if it has one.
-fn position_of(args: &WatchArgs) -> anyhow::Result<Option<TimeStamp>> {
+async fn position_of(args: &WatchArgs, target: &Target) -> anyhow::Result<Option<TimeStamp>> {
     let saved = args.state.as_deref().map(read_state).transpose()?.flatten();
-    let named = args.after.as_deref().map(timestamp::parse).transpose()?;
+    let named = match &args.after {
+        Some(time) => Some(timestamp::parse(time, target).await?),
+        None => None,
+    };
 
     Ok(saved.or(named))
 }
