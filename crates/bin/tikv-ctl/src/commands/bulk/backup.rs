@@ -12,6 +12,8 @@ use crate::flags::bulk::{BackupArgs, Compression, KeyArgs};
 use crate::text::output::Output;
 use crate::text::timestamp;
 
+const CLOUD_SCHEMES: [&str; 5] = ["s3", "gcs", "gs", "azure", "azblob"];
+
 /// The sizes of AES keys.
 const KEY_BYTES: [usize; 3] = [16, 24, 32];
 
@@ -67,6 +69,16 @@ fn options_of(console: &Console, args: &BackupArgs) -> anyhow::Result<BackupOpti
 }
 
 pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location> {
+    // Without both slashes, the storage layer takes a URL for a relative path.
+    if let Some((scheme, rest)) = url.split_once(':')
+        && CLOUD_SCHEMES.contains(&scheme)
+        && !rest.starts_with("//")
+    {
+        bail!(
+            "a location that starts with {scheme}: but lacks the two slashes would name a local directory; write {scheme}://BUCKET/PREFIX, or start a local path with ./"
+        );
+    }
+
     let location = Location::new(url);
     if let Some(option) = location.secret_option() {
         bail!(
@@ -155,4 +167,21 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
         "left-out": backup.left_out,
     });
     Output::lines(lines, json)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cloud_url_needs_both_slashes() {
+        let key = KeyArgs { key_file: None };
+
+        for url in ["s3:/bk/x", "gs:bk/x", "azure:/bk"] {
+            assert!(location_of(url, &key).is_err(), "{url}");
+        }
+        for url in ["s3://bk/x", "./s3:/bk/x", "/backups/12:00"] {
+            assert!(location_of(url, &key).is_ok(), "{url}");
+        }
+    }
 }
