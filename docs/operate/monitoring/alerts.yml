@@ -289,8 +289,17 @@ groups:
           severity: warning
         annotations:
           summary: 'A document that PD stores does not parse. Count: {{ $value }}.'
-          description: '`tikv-ctl status` names the key. Store valid JSON under it, or delete it.'
+          description: '`tikv-ctl status` names the key, and how to repair or discard it.'
           runbook: docs/operate/failures.md#a-stored-document-does-not-parse
+      - alert: TikvSchedulingHalted
+        expr: 'max by (cluster) (pd_cluster_problems{type="scheduling_halted"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'PD neither repairs nor splits regions. Count: {{ $value }}.'
+          description: 'Check the settings and placement rules, then run `tikv-ctl recover --resume-scheduling`.'
+          runbook: docs/operate/recovery.md#all-pd-data-is-lost
   - name: tikv-processes
     rules:
       - alert: TikvNoTargets
