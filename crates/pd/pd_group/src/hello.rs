@@ -123,6 +123,7 @@ mod tests {
             "store-id": 4,
             "unix-ms": 1000,
             "leads-in": 6,
+            "awaits-store-reports": true,
             "is-low-on-space": true,
             "certificate-expires-at": 10,
             "is-insecure": true,
