@@ -118,10 +118,20 @@ impl<'a> Destination<'a> {
                 keeps_runs: may_repeat,
                 renew,
             };
-            load.ingest()?;
 
             let mut different = Vec::new();
-            for (run, verdict) in pending.iter().zip(load.compare()?) {
+            let verdicts = match load.ingest() {
+                Ok(()) => load.compare()?,
+                // A store that has applied the expiry rejects the version below it. A rejection
+                // for any other cause recurs in the second load.
+                Err(Error::Rejected(_)) if may_repeat => {
+                    different.clone_from(&pending);
+                    Vec::new()
+                }
+                Err(error) => return Err(error),
+            };
+
+            for (run, verdict) in pending.iter().zip(verdicts) {
                 match verdict {
                     Verdict::Equal => {}
                     Verdict::Unproven(caveat) => check.add(caveat),
