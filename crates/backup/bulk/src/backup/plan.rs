@@ -1,7 +1,7 @@
 //! Decides what a backup covers: its kinds of keys, their ranges, and what it leaves out.
 
 use api_version::ApiVersion;
-use client::{ColumnFamily, Scan};
+use client::{ColumnFamily, Gateway, PassedLocks, Scan};
 use cluster_control::KeyspaceDefinition;
 use futures::TryStreamExt as _;
 use txn_types::{Key, KeyRange};
@@ -106,18 +106,22 @@ fn kinds_for(
     Ok(vec![only_kind])
 }
 
-/// Returns whether a transactional scan of a range finds a key. A raw key among the write records
-/// then ends a backup of both kinds only when the store meets it.
+/// Returns whether a transactional scan of a range finds a key or a lock. A raw key among the write
+/// records then ends a backup of both kinds only when the store meets it.
 fn finds_txn_key(session: &Session<'_>, range: &KeyRange) -> bool {
     let client = session.client().in_keyspace(None);
+    let passed_locks = PassedLocks::default();
 
+    // The scan resolves no lock, because the backup does that later in far fewer requests. It has
+    // no limit, so that its pages grow while it finds only locks.
     let first = session.wait(async {
-        let snapshot = client.snapshot().await?;
-        let mut pairs = snapshot.scan(Scan::from(span_of(range)).keys_only().limit(1));
+        let ts = client.timestamp().await?;
+        let snapshot = Gateway(client.clone()).snapshot_passing_locks(ts, &passed_locks);
+        let mut pairs = snapshot.scan(Scan::from(span_of(range)).keys_only());
 
         pairs.try_next().await
     });
-    matches!(first, Ok(Some(_)))
+    matches!(first, Ok(Some(_))) || !passed_locks.is_empty()
 }
 
 /// Returns the kind of the first entry that a raw scan of a range finds in the column family
