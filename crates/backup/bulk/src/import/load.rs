@@ -1,5 +1,6 @@
 //! Loads the runs of an import at one timestamp, and compares the cluster with them.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,6 +8,7 @@ use cluster_control::{Contents, DigestRequest};
 use futures::SinkExt as _;
 use grpcio::{Channel, ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
 use kvproto::import_sstpb::{ImportSstClient, Pair, RawWriteRequest, SSTMeta, WriteRequest};
+use parking_lot::Mutex;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::run::Run;
@@ -115,24 +117,15 @@ impl<'a> Destination<'a> {
                     true => OtherKeys::beside(self.keys),
                     false => OtherKeys::None,
                 },
-                keeps_runs: may_repeat,
+                may_repeat,
                 renew,
             };
+            let rejected = load.ingest()?;
 
             let mut different = Vec::new();
-            let verdicts = match load.ingest() {
-                Ok(()) => load.compare()?,
-                // A store that has applied the expiry rejects the version below it. A rejection
-                // for any other cause recurs in the second load.
-                Err(Error::Rejected(_)) if may_repeat => {
-                    different.clone_from(&pending);
-                    Vec::new()
-                }
-                Err(error) => return Err(error),
-            };
-
-            for (run, verdict) in pending.iter().zip(verdicts) {
+            for (run, verdict) in pending.iter().zip(load.compare()?) {
                 match verdict {
+                    _ if rejected.contains(&run.summary().first_key) => different.push(*run),
                     Verdict::Equal => {}
                     Verdict::Unproven(caveat) => check.add(caveat),
                     Verdict::Different(_) if may_repeat => different.push(*run),
@@ -172,13 +165,15 @@ struct Load<'a, R> {
     ts: TimeStamp,
     others: OtherKeys,
     /// Whether a later load may read them again.
-    keeps_runs: bool,
+    may_repeat: bool,
     renew: &'a Renew<'a>,
 }
 
 impl<R: Run> Load<'_, R> {
-    fn ingest(&self) -> Result<()> {
+    /// Returns the first keys of the runs that a store has rejected, if the load may be repeated.
+    fn ingest(&self) -> Result<BTreeSet<Vec<u8>>> {
         let loader = Loader::new(self.session);
+        let rejected = Mutex::new(BTreeSet::new());
 
         let later_runs = self.runs.iter().skip(1);
         let starts: Vec<Vec<u8>> = later_runs
@@ -189,13 +184,22 @@ impl<R: Run> Load<'_, R> {
         let phase = Phase::of_loads("import", self.renew);
         self.session
             .run_tasks(phase, self.runs, |run, bytes: &AtomicU64| {
-                loader.load(
+                let loaded = loader.load(
                     self.keys,
                     &run.summary().range(),
                     &|channel, identity, range| self.stage(channel, identity, *run, range),
-                )?;
+                );
 
-                if !self.keeps_runs {
+                match loaded {
+                    // A store that has applied an expiry rejects the version below it. A rejection
+                    // for any other cause recurs in the next load.
+                    Err(Error::Rejected(_)) if self.may_repeat => {
+                        rejected.lock().insert(run.summary().first_key.clone());
+                    }
+                    result => result?,
+                }
+
+                if !self.may_repeat {
                     run.release();
                 }
                 bytes.fetch_add(run.summary().totals.bytes, Ordering::Relaxed);
@@ -203,7 +207,7 @@ impl<R: Run> Load<'_, R> {
             })?;
 
         loader.until_writable(self.keys);
-        Ok(())
+        Ok(rejected.into_inner())
     }
 
     /// Returns a verdict for each run.
