@@ -34,6 +34,9 @@ pub(crate) const SETTING_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 const CATCH_UP_PAUSES: usize = 50;
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
+/// Keeps range deletions out of a region until it is dropped.
+pub type IngestGuard = Box<dyn Send>;
+
 /// The arguments of [`Importer::new`].
 pub struct ImporterParts<E: KvEngine> {
     /// The store's regions.
@@ -46,8 +49,9 @@ pub struct ImporterParts<E: KvEngine> {
     pub policy: Policy,
     /// Runs before a file is staged. An error rejects the file.
     pub before_staging: Arc<dyn Fn() -> std::result::Result<(), String> + Send + Sync>,
-    /// Runs before each ingest is proposed.
-    pub before_ingest: Box<dyn Fn() + Send + Sync>,
+    /// Runs with the region id before each ingest is proposed. It returns a guard that is kept
+    /// until the ingest has a result, or `None` while a range deletion is in flight in the region.
+    pub admit_ingest: Box<dyn Fn(u64) -> Option<IngestGuard> + Send + Sync>,
     /// The number of downloads and scans for duplicates that run at once. Further ones wait.
     pub threads: usize,
     /// The limits for the writes and downloads of background jobs.
@@ -281,7 +285,11 @@ impl<E: KvEngine> Importer<E> {
             return Ok(Some(error));
         }
         let keys = self.verify_staged(&ssts).await?;
-        (self.0.parts.before_ingest)();
+
+        let Some(_guard) = (parts.admit_ingest)(ctx.get_region_id()) else {
+            let reason = "a range deletion is in progress";
+            return Ok(Some(region_error::server_is_busy(reason)));
+        };
 
         // Clients probe for backpressure with an empty request, which has no context.
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));

@@ -14,4 +14,4 @@ mod txn_entries;
 mod unchanged;
 mod write;
 
-pub use importer::{Importer, ImporterParts};
+pub use importer::{Importer, ImporterParts, IngestGuard};

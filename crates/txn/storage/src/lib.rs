@@ -54,4 +54,5 @@ pub use txn::commands::{
     PrepareFlashback, Prewrite, PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat,
     TxnStatus,
 };
+pub use txn::ingest_gate::{IngestGate, IngestGatePass};
 pub use txn::scheduler::Scheduler;

@@ -30,6 +30,7 @@ use crate::range_deletion::{KeyKind, Layout, RangeDeletion};
 use crate::raw::CausalTs;
 use crate::read_pool::{ReadPool, ReadTicket};
 use crate::txn::command::TxnCommand;
+use crate::txn::ingest_gate::IngestGate;
 use crate::txn::scheduler::{Scheduler, SchedulerParts};
 use crate::{Config, Result};
 
@@ -276,6 +277,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// Returns the memory that the result of one read may take.
     pub fn max_read_size(&self) -> usize {
         self.limits.max_read_size()
+    }
+
+    /// Returns the gate that every SST ingest into this store must pass.
+    pub fn ingest_gate(&self) -> &IngestGate {
+        self.scheduler.ingest_gate()
     }
 
     /// Returns the runtime that it was created with.

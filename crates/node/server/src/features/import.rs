@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use data_dir::format_mark;
 use raftstore::StagedSsts;
-use sst_importer::{Importer, ImporterParts};
+use sst_importer::{Importer, ImporterParts, IngestGuard};
 
 use super::{FeatureContext, Services};
 
@@ -16,8 +16,16 @@ pub(super) fn start(
     let config = context.store.config;
     let node = context.store.node;
 
-    // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
     let causal_ts = context.causal_ts.clone();
+    let ingest_gate = context.ingest_gate.clone();
+
+    let admit_ingest = move |region_id| {
+        let pass = ingest_gate.admit_ingest(region_id)?;
+
+        // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
+        causal_ts.flush();
+        Some(Box::new(pass) as IngestGuard)
+    };
 
     let parts = ImporterParts {
         engine: context.store.regions.clone(),
@@ -25,7 +33,7 @@ pub(super) fn start(
         api_version: config.storage.format(),
         policy: context.storage_policy(),
         before_staging: format_mark::merge_hook(node.data_dir.path()),
-        before_ingest: Box::new(move || causal_ts.flush()),
+        admit_ingest: Box::new(admit_ingest),
         threads: config.import.num_threads,
         background_limits: context.background_limits.clone(),
         shutdown: node.tasks_stop(),

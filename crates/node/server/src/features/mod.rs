@@ -22,7 +22,7 @@ use std::sync::Arc;
 use engine_rocks::RocksEngine;
 use external_storage::{AllowedStorage, Policy};
 use resource_control::BackgroundLimits;
-use storage::CausalTs;
+use storage::{CausalTs, IngestGate};
 use store_tasks::{FeedReports, StoreContext};
 
 use crate::Result;
@@ -36,6 +36,7 @@ pub(crate) struct FeatureContext<'a> {
     pub(crate) state: &'a Arc<NodeState>,
     /// The source of versions for the raw writes of API V2.
     pub(crate) causal_ts: &'a CausalTs,
+    pub(crate) ingest_gate: &'a IngestGate,
     pub(crate) background_limits: &'a BackgroundLimits,
     pub(crate) feed_reports: &'a FeedReports,
 }

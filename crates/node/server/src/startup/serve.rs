@@ -64,26 +64,28 @@ fn serve_format<'a, F: KvFormat>(
     let store = regions.store;
     let node = store.node;
 
-    // 1. The features beside the key-value service, and GC.
+    // 1. The transaction layer.
     let causal_ts = causal_ts(&store);
     let background_limits = startup
         .state
         .background_limits
         .get_or_init(|| follow_resource_groups(node, &store.pd));
+    let detector = pessimistic::detector(&store, startup.threads.env());
+    let storage = open_storage::<F>(&store, detector.clone(), causal_ts.clone())?
+        .with_background_limits(background_limits.clone());
+
+    // 2. The features beside the key-value service, GC, and the tasks of the transaction layer.
     let context = FeatureContext {
         store: &store,
         state: startup.state,
         causal_ts: &causal_ts,
+        ingest_gate: storage.ingest_gate(),
         background_limits,
         feed_reports: &regions.feed_reports,
     };
     features::start_all(&context, &mut services)?;
     start_gc::<RocksEngine, F>(&store)?;
 
-    // 2. The transaction layer, and the tasks that need it.
-    let detector = pessimistic::detector(&store, startup.threads.env());
-    let storage = open_storage::<F>(&store, detector.clone(), causal_ts)?
-        .with_background_limits(background_limits.clone());
     follow_storage_settings(node, &storage);
     pessimistic::follow_settings(&store, &storage, &detector);
 

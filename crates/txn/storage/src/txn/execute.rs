@@ -36,7 +36,7 @@ use super::early_response::Early;
 use super::inline_task::Place;
 use super::latch::LatchSet;
 use super::latch_guard::{InFlight, LatchGuard};
-use super::range_deletions::{Generation, rejection_for};
+use super::range_deletions::{Generation, not_proposed, rejection_for};
 use super::scheduler::Scheduler;
 use super::stages::Submission;
 use crate::deadline::Deadline;
@@ -128,6 +128,15 @@ where
         .shared
         .range_deletions
         .register_deletion(&deletion);
+
+    let region_id = running.ctx.get_region_id();
+    let _pass = match deletion.layout {
+        Layout::Separate => None,
+        Layout::Mixed => {
+            let pass = scheduler.ingest_gate().admit_range_deletion(region_id);
+            Some(pass.ok_or_else(|| not_proposed(region_id, "an ingest is in progress"))?)
+        }
+    };
 
     let data = match deletion.layout {
         Layout::Separate => WriteData::new(deletion.tombstones()),

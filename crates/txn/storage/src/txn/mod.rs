@@ -10,6 +10,7 @@ pub(crate) mod commands;
 mod confirmation;
 mod early_response;
 mod execute;
+pub(crate) mod ingest_gate;
 mod inline_task;
 pub(crate) mod large_txns;
 pub(crate) mod latch;

@@ -20,6 +20,7 @@
 //!    ([`rejection_for`]). A raw deletion registers its range against the puts of transactions.
 //! 5. After it has registered, the deletion waits for an empty write, and then takes its snapshot.
 //!    So the snapshot has every write that passed the check earlier.
+//! 6. SST ingests bypass the scheduler, and are kept out by [`super::ingest_gate`].
 //!
 //! A flashback does not latch the keys that it finds unchanged, so its end counts as a deletion of
 //! its range. A command that has waited through all of it would otherwise commit below it.
@@ -158,8 +159,13 @@ pub(super) fn rejection_for(command_label: &str, region_id: u64, error: Error) -
         return error;
     }
 
+    not_proposed(region_id, "a range deletion is in progress")
+}
+
+/// Returns the error for a command that has changed nothing, and that its client should repeat.
+pub(super) fn not_proposed(region_id: u64, reason: &str) -> Error {
     let mut region_error = region_error::proposal_in_merging_mode(region_id);
-    region_error.set_message("a range deletion is in progress".to_owned());
+    region_error.set_message(reason.to_owned());
 
     kv::Error::from(region_error).into()
 }

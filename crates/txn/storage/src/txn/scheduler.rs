@@ -41,6 +41,7 @@ use super::admission::{Admission, PendingBytes, Weight, gauge};
 use super::command::{Stamp, WriteCommand};
 use super::early_response::Early;
 use super::execute::{RunningCommand, execute, execute_blind, execute_range_deletion};
+use super::ingest_gate::IngestGate;
 use super::inline_task::{InlineTask, Place, Pooled, in_pool};
 use super::large_txns::LargeTxns;
 use super::latch::Latches;
@@ -81,6 +82,7 @@ pub(super) struct Shared<E, L> {
     pub(super) clock: Clock,
     pub(super) latches: Arc<Latches<Waker>>,
     pub(super) range_deletions: RangeDeletions,
+    pub(super) ingest_gate: IngestGate,
     /// Requests that wait for locks.
     pub(super) waits: LockWaits,
     pub(super) txn_status: TxnStatusCache,
@@ -156,6 +158,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             waits,
             latches: Arc::new(Latches::new(config.scheduler_concurrency)),
             range_deletions: RangeDeletions::default(),
+            ingest_gate: IngestGate::default(),
             causal_ts: OnceLock::new(),
             next_id: AtomicU64::new(0),
             pending_bytes: PendingBytes::default(),
@@ -246,6 +249,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     pub(crate) fn set_causal_ts(&self, causal_ts: CausalTs) {
         // A second source could return timestamps below those of the first.
         let _ = self.shared.causal_ts.set(causal_ts);
+    }
+
+    pub(crate) fn ingest_gate(&self) -> &IngestGate {
+        &self.shared.ingest_gate
     }
 
     /// Makes future raw key versions larger than all existing ones.

@@ -372,6 +372,30 @@ fn transactional_range_deletion_spares_a_concurrent_raw_put() {
 }
 
 #[test]
+fn range_deletions_are_rejected_while_an_ingest_is_in_flight() {
+    let world = store_with_transactions();
+    raw_put(&world, Cf::Default, b"raw").unwrap();
+
+    let range = KeyRange::new(b"a", b"z");
+    let region_id = world.context().get_region_id();
+    let ingest = world.storage.ingest_gate().admit_ingest(region_id).unwrap();
+
+    for deletion in [
+        delete_raw_range(&world, Cf::Default, range.clone()),
+        delete_txn_range(&world, &range),
+    ] {
+        let is_retried = errorpb::Error::has_proposal_in_merging_mode;
+        assert!(!has_succeeded(world.run(deletion), is_retried));
+    }
+    assert_eq!(raw_pairs(&world, Cf::Default, false).len(), 1);
+
+    drop(ingest);
+    let deletion = delete_raw_range(&world, Cf::Default, range);
+    world.run(deletion).unwrap();
+    assert!(raw_pairs(&world, Cf::Default, false).is_empty());
+}
+
+#[test]
 fn range_in_which_the_kinds_alternate_too_often_is_rejected_whole() {
     const KEYS: u32 = 50_010;
     let world = World::new(1);
