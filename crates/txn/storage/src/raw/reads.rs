@@ -11,14 +11,17 @@ use futures::future::Either;
 use kv::{Engine, MeteredRead, Snapshot};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
-use mvcc::Direction;
+use mvcc::{Direction, user_key_in};
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
 
 use super::view::RawView;
 use super::{RawKvPair, format, raw_cf};
 use crate::limits::{ReadBudget, request_bytes};
+use crate::range_deletion::Layout;
 use crate::reads::yield_now;
+use crate::txn::ingest_gate::IngestMark;
+use crate::txn::range_deletions::not_proposed;
 use crate::{Error, Result, Storage, metrics, statistics};
 
 /// Number of keys or ranges to look up before yielding to other tasks of the pool.
@@ -213,10 +216,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         self.check_raw_range(KIND, ctx, lower, upper).ok()?;
         let cf = raw_cf::<F>(cf).ok()?;
 
+        let ingest_mark = self.ingest_gate().mark();
         let snapshot = self
             .engine
             .memory_snapshot(ctx, TimeStamp::zero(), None)?
             .ok()?;
+        if self.may_show_half_an_ingest(ctx.get_region_id(), ingest_mark) {
+            return None;
+        }
+
         let view = self.raw_view(&snapshot, cf, !ctx.get_not_fill_cache());
 
         let mut pairs = Vec::new();
@@ -273,7 +281,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 return Ok(pairs);
             }
             let fill_cache = !ctx.get_not_fill_cache();
+            let region_id = ctx.get_region_id();
+
+            let ingest_mark = this.ingest_gate().mark();
             let snapshot = this.raw_snapshot(ctx, &tracker).await?;
+            let is_during_ingest = this.may_show_half_an_ingest(region_id, ingest_mark);
+
             let view = this.raw_view(&snapshot, cf, fill_cache);
             let mut budget = this.read_budget();
             for (at, request) in requests.iter().enumerate() {
@@ -282,9 +295,21 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 }
                 collect(&view, request, &mut budget, &mut pairs).await?;
             }
+
+            let may_be_long_value = |(key, _): &RawKvPair| user_key_in(Cf::Default, key).is_some();
+            if is_during_ingest && pairs.iter().any(may_be_long_value) {
+                return Err(not_proposed(region_id, "an ingest is in progress"));
+            }
+
             report::<F>(&snapshot, &pairs);
             Ok(pairs)
         })
+    }
+
+    /// Returns whether a snapshot that was taken since `mark` may have the long values of an ingest
+    /// without their write records. Only under API V1 would a raw scan find those.
+    fn may_show_half_an_ingest(&self, region_id: u64, mark: IngestMark) -> bool {
+        Layout::of(F::TAG) == Layout::Mixed && self.ingest_gate().may_have_ingested(region_id, mark)
     }
 
     /// A snapshot for a read without a timestamp.

@@ -18,7 +18,7 @@ mod latch_guard;
 pub(crate) mod leader_view;
 mod lock_waits;
 mod max_ts_sync;
-mod range_deletions;
+pub(crate) mod range_deletions;
 pub(crate) mod scheduler;
 mod stages;
 pub(crate) mod status_cache;

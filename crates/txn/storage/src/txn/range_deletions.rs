@@ -163,7 +163,7 @@ pub(super) fn rejection_for(command_label: &str, region_id: u64, error: Error) -
 }
 
 /// Returns the error for a command that has changed nothing, and that its client should repeat.
-pub(super) fn not_proposed(region_id: u64, reason: &str) -> Error {
+pub(crate) fn not_proposed(region_id: u64, reason: &str) -> Error {
     let mut region_error = region_error::proposal_in_merging_mode(region_id);
     region_error.set_message(reason.to_owned());
 
