@@ -8,6 +8,7 @@ mod join;
 mod jumps;
 mod panics;
 mod priority;
+pub mod quota;
 mod rng;
 mod shutdown;
 mod spawner;
