@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_control::{GrpcControl, access_policy};
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
+use kvproto::compression;
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
 use pd_core::state::PdState;
@@ -147,7 +148,10 @@ pub fn grpc_server(
 ) -> ServerBuilder {
     let quota = ResourceQuota::new(Some("pd")).resize_memory(config.grpc_memory_quota);
     let message_bytes_max = i32::try_from(message_bytes_max).unwrap_or(i32::MAX);
-    let args = ChannelBuilder::new(Arc::clone(&env))
+
+    // No client of PD or of etcd compresses its requests.
+    let args = ChannelBuilder::new(Arc::clone(&env));
+    let args = compression::configure(args, compression::Accepted::Nothing)
         .max_concurrent_stream(config.grpc_concurrent_streams)
         .max_receive_message_len(message_bytes_max)
         .max_send_message_len(-1)

@@ -8,8 +8,8 @@
 //! which fields are messages and how large those are. Malformed input is left to the decoder.
 //!
 //! A long message is not necessarily a costly one. The bytes that a client really sent are bounded
-//! by the message size limit, so only the memory that a message takes *beyond* its own length is
-//! limited here.
+//! by the message size limit, and those that it has compressed by [`compression`]. So only the
+//! memory that a message takes *beyond* its own length is limited here.
 //!
 //! A BatchCommands message packs any number of requests from many callers. If they would take too
 //! much memory together, they are left undecoded and only the rest of the message is decoded. The
@@ -31,6 +31,7 @@ use protobuf::descriptor::{
 };
 use protobuf::{CodedInputStream, Message};
 
+use crate::compression;
 use crate::tikvpb::BatchCommandsRequest;
 
 /// Messages up to this length are decoded without a scan: the worst case takes a few megabytes.
@@ -58,6 +59,11 @@ pub(crate) fn decode<M: Message>(reader: MessageReader) -> grpcio::Result<M> {
 
 /// Not generic, so that it is compiled once instead of for each of 300 request types.
 fn read_into(message: &mut dyn Message, mut reader: MessageReader) -> grpcio::Result<()> {
+    if compression::is_compressed(&mut reader).map_err(codec)? {
+        let inflated = compression::inflate(reader).map_err(codec)?;
+        return merge_bounded(message, &inflated);
+    }
+
     let len = reader.len();
     if len <= SMALL {
         let input = CodedInputStream::from_buffered_reader(&mut reader);

@@ -4,6 +4,7 @@
 
 pub mod bounded;
 mod boxed;
+pub mod compression;
 mod defaults;
 
 pub use kvproto_messages::eraftpb;

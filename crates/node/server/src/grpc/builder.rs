@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
+use kvproto::compression;
 use kvproto::tikvpb::{Tikv, create_tikv};
 use node_config::ServerConfig;
 use raft_transport::ServiceIdentity;
@@ -56,7 +57,7 @@ fn limits(config: &ServerConfig, memory_quota: u64, env: Arc<Environment>) -> Ch
     let quota = ResourceQuota::new(Some("tikv-server"))
         .resize_memory(usize::try_from(memory_quota).unwrap_or(usize::MAX));
 
-    ChannelBuilder::new(env)
+    compression::configure(ChannelBuilder::new(env), compression::Accepted::Gzip)
         .set_resource_quota(quota)
         .max_concurrent_stream(saturating_i32(config.grpc_concurrent_stream))
         .stream_initial_window_size(saturating_i32(config.grpc_stream_initial_window_size.0))

@@ -1,4 +1,4 @@
-//! gRPC limits: streams per connection, keepalive and message size.
+//! gRPC limits: streams per connection, keepalive, message size and compression.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,8 +7,13 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{FutureExt as _, StreamExt as _};
-use grpcio::{ChannelBuilder, Environment, RpcStatusCode};
+use grpcio::{
+    Channel, ChannelBuilder, CompressionAlgorithms, Environment, RpcStatus, RpcStatusCode,
+};
+use kvproto::compression::INFLATED_BYTES_MAX;
 use kvproto::healthpb::{HealthCheckRequest, HealthClient};
+use kvproto::pdpb::{GetMembersRequest, PdClient};
+use kvproto::tikvpb::TikvClient;
 use online_config::{ReadableDuration, ReadableSize};
 use server::NodeBuilder;
 use test_tools::tier::time_limit;
@@ -93,5 +98,60 @@ fn oversized_message_is_rejected_and_the_next_is_served() {
     assert!(error.has_raft_entry_too_large(), "{response:?}");
     put(&node, b"k", b"v");
     assert_eq!(get(&node, b"k").unwrap(), b"v");
+    stop(node);
+}
+
+fn compressing_channel(address: &str, algorithm: CompressionAlgorithms) -> Channel {
+    ChannelBuilder::new(Arc::new(Environment::new(1)))
+        .default_compression_algorithm(algorithm)
+        .connect(address)
+}
+
+fn failure_of<T: std::fmt::Debug>(outcome: grpcio::Result<T>) -> RpcStatus {
+    match outcome {
+        Err(grpcio::Error::RpcFailure(status)) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn store_inflates_gzip_only_up_to_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = NodeBuilder::new(config(dir.path())).start().unwrap();
+    let gzip = CompressionAlgorithms::GRPC_COMPRESS_GZIP;
+    let client = TikvClient::new(compressing_channel(&node.addrs().advertised, gzip));
+
+    let oversized = put_request(context(&node), b"k", &vec![0; INFLATED_BYTES_MAX]);
+    let status = failure_of(client.raw_put(&oversized));
+    let limit = format!("inflates to more than {INFLATED_BYTES_MAX} bytes");
+    assert!(status.message().contains(&limit), "{status}");
+
+    // gRPC sends the short value as it is, because gzip would make it longer.
+    for value in [vec![7; 1], vec![7; 1 << 20]] {
+        let request = put_request(context(&node), b"k", &value);
+        client.raw_put(&request).unwrap();
+
+        assert_eq!(get(&node, b"k").unwrap(), value);
+    }
+    stop(node);
+}
+
+#[test]
+fn store_declines_deflate_and_pd_declines_gzip() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = NodeBuilder::new(config(dir.path())).start().unwrap();
+
+    let deflate = CompressionAlgorithms::GRPC_COMPRESS_DEFLATE;
+    let store = TikvClient::new(compressing_channel(&node.addrs().advertised, deflate));
+    let request = put_request(context(&node), b"k", &[0; 1000]);
+    let status = failure_of(store.raw_put(&request));
+    assert_eq!(status.code(), RpcStatusCode::UNIMPLEMENTED, "{status}");
+
+    let gzip = CompressionAlgorithms::GRPC_COMPRESS_GZIP;
+    let pd_address = node.addrs().pd[0].replace("http://", "");
+    let pd = PdClient::new(compressing_channel(&pd_address, gzip));
+    let status = failure_of(pd.get_members(&GetMembersRequest::default()));
+    assert_eq!(status.code(), RpcStatusCode::UNIMPLEMENTED, "{status}");
+
     stop(node);
 }
