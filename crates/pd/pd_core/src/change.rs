@@ -117,6 +117,16 @@ impl Change {
         }
     }
 
+    /// Returns whether the metadata stays valid if a crash loses any suffix of the change's writes.
+    /// A plan of such changes needs no atomic batch, and so may have any size.
+    pub(crate) fn is_divisible(&self) -> bool {
+        match self {
+            // Its first write makes the old records unreadable. The others only delete them.
+            Change::Etcd(EtcdChange::Compact { .. }) => true,
+            change => change.durability() != Durability::Promised,
+        }
+    }
+
     /// Adds the change's writes, if any, to `batch`.
     pub fn encode(&self, batch: &mut MetaBatch) -> Result<()> {
         match self {

@@ -1,14 +1,18 @@
 //! Runs the metadata state machine: one writer task, any number of readers, group commit.
 //!
 //! 1. A mutation is a job for the writer task, the only task that changes the state. Jobs wait in a
-//!    queue bounded by bytes; the writer takes all queued jobs as one group.
+//!    queue bounded by bytes. The writer takes queued jobs into one group until their writes reach
+//!    [`GROUP_BYTES_MAX`].
 //! 2. Each job of a group plans under the read lock, on a state that includes the changes of the
-//!    jobs before it. Its changes are applied immediately under the write lock.
+//!    jobs before it. A plan that is [too large](crate::planned_writes) is rejected. Otherwise its
+//!    changes are applied immediately under the write lock.
 //! 3. The group's writes then go to disk as one atomic batch, with no lock held. The batch is
 //!    synced if any change requires it. Region metadata alone does not, because region leaders
 //!    report it again.
 //! 4. Only then do the callers get their results, including the rejected callers: a rejection may
 //!    be caused by a change of this group.
+//! 5. If the last job has more writes than a batch takes, and a crash may lose them, they follow in
+//!    further batches before the next group.
 //!
 //! The state may therefore be one group ahead of the disk. A reader whose result must survive a
 //! crash uses [`Cluster::read_durable`], which waits for the group that it observed.
@@ -26,13 +30,14 @@ use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use parking_lot::RwLock;
-use pd_etcd::meta_store::{MetaBatch, MetaStore};
+use pd_etcd::meta_store::{GROUP_BYTES_MAX, MetaBatch, MetaStore};
 use pd_etcd::{Error, EtcdLimits, FatalHandler, Result};
 use runtime::{ByteQueue, Clock, JoinHandle, PushError, Runtime, Shutdown, Timer};
 use tokio::sync::watch;
 
 use crate::change::{Change, Durability};
 use crate::metrics::{METADATA_GROUP_JOBS, METADATA_WRITE_SECONDS};
+use crate::planned_writes::PlannedWrites;
 use crate::state::PdState;
 
 /// The maximum bytes of queued mutations.
@@ -87,10 +92,22 @@ struct Writer {
 struct Group {
     number: u64,
     batch: MetaBatch,
+    /// The [overflow](PlannedWrites::overflow) of the last job.
+    overflow: Vec<MetaBatch>,
     durability: Durability,
     done: Vec<Done>,
     /// The error after which the writer exits, once the group is written.
     failure: Option<Error>,
+}
+
+impl Group {
+    /// Returns whether the next job must wait for another group.
+    fn is_full(&self) -> bool {
+        // The writes of a further job would overtake the overflow.
+        !self.overflow.is_empty()
+            || self.batch.bytes() >= GROUP_BYTES_MAX
+            || self.done.len() >= GROUP_JOBS_MAX
+    }
 }
 
 impl Cluster {
@@ -139,8 +156,7 @@ impl Cluster {
                 }
                 let mut rest = gathered.drain(..).peekable();
                 while rest.peek().is_some() {
-                    let jobs = rest.by_ref().take(GROUP_JOBS_MAX);
-                    if writer.run(jobs, &stop).await.is_err() {
+                    if writer.run(&mut rest, &stop).await.is_err() {
                         return;
                     }
                 }
@@ -220,7 +236,8 @@ impl Cluster {
         self.shared.write().state.etcd_mut().set_limits(limits);
     }
 
-    /// Plans a change, makes it durable, and returns the plan's result.
+    /// Plans a change, makes it durable, and returns the plan's result. A plan beyond
+    /// [`CHANGE_BYTES_MAX`](pd_etcd::meta_store::CHANGE_BYTES_MAX) fails and changes nothing.
     pub async fn mutate<R: Send + 'static>(
         &self,
         plan: impl FnOnce(&PdState) -> Result<(Vec<Change>, R)> + Send + 'static,
@@ -250,30 +267,61 @@ impl Cluster {
 }
 
 impl Writer {
-    /// Runs one group, from planning to the results. An error ends the writer: the disk has failed,
-    /// or the node is stopping while the disk is full.
-    async fn run(&mut self, jobs: impl Iterator<Item = Job>, stop: &Shutdown) -> Result<()> {
+    /// Takes the jobs of one group from `jobs`, and runs them from planning to the results. An
+    /// error ends the writer: the disk has failed, or the node is stopping while the disk is full.
+    async fn run(&mut self, jobs: &mut impl Iterator<Item = Job>, stop: &Shutdown) -> Result<()> {
         let mut group = Group {
             number: *self.durable.borrow() + 1,
             batch: MetaBatch::default(),
+            overflow: Vec::new(),
             durability: Durability::Memory,
             done: Vec::new(),
             failure: None,
         };
+
         for job in jobs {
             job(self, &mut group);
+
+            if group.is_full() {
+                break;
+            }
         }
         METADATA_GROUP_JOBS.observe(group.done.len() as f64);
+
         let Group {
             number,
             batch,
+            overflow,
             durability,
             done,
             failure,
         } = group;
+
+        let written = self.write_with_space(number, batch, durability, stop).await;
+        for done in done {
+            done(written.clone());
+        }
+        written?;
+
+        for batch in overflow {
+            self.write_with_space(number, batch, Durability::Repeated, stop)
+                .await?;
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Writes a batch. On a full disk, waits for free space or for `stop`.
+    async fn write_with_space(
+        &mut self,
+        number: u64,
+        batch: MetaBatch,
+        durability: Durability,
+        stop: &Shutdown,
+    ) -> Result<()> {
         let mut written = self.write(number, &batch, durability).await;
-        // Memory is already ahead of the disk and no caller has a result yet, so it is safe to
-        // wait for free space.
+
+        // Memory is already ahead of the disk and no caller relies on the batch yet, so it is safe
+        // to wait.
         while let Err(Error::Store(engine_traits::Error::NoSpace(_))) = written {
             let pause = Box::pin(self.timer.sleep(FULL_DISK_PAUSE));
             if let Either::Left(_) = select(stop.wait(), pause).await {
@@ -281,10 +329,7 @@ impl Writer {
             }
             written = self.write(number, &batch, durability).await;
         }
-        for done in done {
-            done(written.clone());
-        }
-        failure.map_or(written, Err)
+        written
     }
 
     /// The job that loads one page of regions.
@@ -315,17 +360,16 @@ impl Writer {
         if changes.is_empty() {
             return Ok(reply);
         }
-        // A change that cannot be encoded must not take half of a plan with it.
-        let mut batch = MetaBatch::default();
-        let mut durability = Durability::Memory;
-        for change in &changes {
-            change.encode(&mut batch)?;
-            durability = durability.max(change.durability());
-        }
-        group.batch.append(batch);
-        group.durability = group.durability.max(durability);
+
+        // The last step that can fail: neither the group nor the state has changed so far.
+        let writes = PlannedWrites::of(&changes, &self.shared.read().state)?;
+
+        group.batch.append(writes.batch);
+        group.overflow.extend(writes.overflow);
+        group.durability = group.durability.max(writes.durability);
+
         let mut shared = self.shared.write();
-        if durability == Durability::Promised {
+        if writes.durability == Durability::Promised {
             shared.applied = group.number;
         }
         for change in changes {

@@ -11,6 +11,7 @@ mod ids;
 pub mod keyspaces;
 pub mod metrics;
 mod oracle;
+mod planned_writes;
 pub mod recovery;
 pub mod regions;
 pub mod resource_groups;

@@ -1,4 +1,7 @@
 //! Leases: their expiry times and the keys attached to them.
+//!
+//! The keys of a lease are deleted in one revision, and so in one atomic change. Nobody can be told
+//! that an expiry is too large, so the put that would make it too large is rejected instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +12,8 @@ use runtime::Instant;
 use super::change::{EtcdChange, KeyWrite, Position};
 use super::store::EtcdState;
 use super::{EtcdError, EtcdResult};
+use crate::meta_store::{CHANGE_BYTES_MAX, GROUP_BYTES_MAX, WRITE_OVERHEAD_BYTES};
+use crate::{Error, Result};
 
 /// The protocol's maximum TTL, in seconds.
 const TTL_MAX: i64 = 9_000_000_000;
@@ -16,6 +21,9 @@ const TTL_MAX: i64 = 9_000_000_000;
 const TTL_MIN: i64 = 1;
 /// The maximum number of leases that expire in one step, so that a step stays short.
 const EXPIRE_AT_ONCE: usize = 128;
+/// An upper bound of what the deletion of a key adds to a batch beyond the key itself: the position
+/// in the log and the framing of the event. It also covers the deletion of a lease's own record.
+const DELETION_OVERHEAD_BYTES: usize = WRITE_OVERHEAD_BYTES + 40;
 
 /// An etcd lease. Its keys are deleted when no keep-alive arrives within the TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +34,8 @@ pub struct Lease {
     pub expires_at: Instant,
     /// The attached keys.
     keys: BTreeSet<Arc<[u8]>>,
+    /// An upper bound of the size of the batch that deletes the lease and its keys.
+    revoke_bytes: usize,
 }
 
 impl Lease {
@@ -90,6 +100,7 @@ impl Leases {
             ttl,
             expires_at,
             keys,
+            revoke_bytes: DELETION_OVERHEAD_BYTES,
         };
         self.leases.insert(id, lease);
     }
@@ -117,11 +128,49 @@ impl Leases {
             && let Some(lease) = self.leases.get_mut(&old)
         {
             lease.keys.remove(key);
+            lease.revoke_bytes -= deletion_bytes(key);
         }
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.insert(Arc::clone(key));
+            lease.revoke_bytes += deletion_bytes(key);
             self.by_key.insert(Arc::clone(key), id);
         }
+    }
+
+    /// Checks that every lease can still be revoked in one change after `changes`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] if they attach keys to a lease beyond [`CHANGE_BYTES_MAX`].
+    pub fn check_attachments<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a EtcdChange>,
+    ) -> Result<()> {
+        let mut revoke_bytes = BTreeMap::new();
+
+        for change in changes {
+            let EtcdChange::Write(_, KeyWrite::Put(pair)) = change else {
+                continue;
+            };
+
+            let id = pair.get_lease();
+            let Some(lease) = self.get(id) else {
+                continue;
+            };
+            if lease.keys.contains(pair.get_key()) {
+                continue;
+            }
+
+            let bytes = revoke_bytes.entry(id).or_insert(lease.revoke_bytes);
+            *bytes += deletion_bytes(pair.get_key());
+            if *bytes > CHANGE_BYTES_MAX {
+                return Err(Error::InvalidArgument(format!(
+                    "lease has too many keys: its expiry would change {bytes} bytes of PD's \
+                     metadata, and the limit is {CHANGE_BYTES_MAX}: use another lease"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -165,15 +214,27 @@ impl EtcdState {
         Ok((vec![EtcdChange::LeaseRenew { id, expires_at }], lease.ttl))
     }
 
-    /// Plans revoking expired leases. Some may be left for the next call.
+    /// Plans revoking expired leases, within [`CHANGE_BYTES_MAX`]. Some may be left for the next
+    /// call.
     pub fn plan_lease_expire(&self, now: Instant) -> Vec<EtcdChange> {
         let mut revision = self.revision;
         let mut changes = Vec::new();
+        let mut planned_bytes = 0;
+
         let over = self.leases.by_end.iter();
         for (_, id) in over.take_while(|(at, _)| *at <= now).take(EXPIRE_AT_ONCE) {
             let Some(lease) = self.leases.get(*id) else {
                 continue;
             };
+
+            planned_bytes += lease.revoke_bytes;
+            if planned_bytes > GROUP_BYTES_MAX && !changes.is_empty() {
+                break;
+            }
+            if lease.revoke_bytes > CHANGE_BYTES_MAX {
+                return shrink_lease(lease, revision + 1);
+            }
+
             changes.extend(end_lease(*id, lease, revision + 1));
             revision += i64::from(!lease.keys.is_empty());
         }
@@ -183,11 +244,36 @@ impl EtcdState {
 
 /// Returns the changes that revoke a lease and delete its keys, all in one revision.
 fn end_lease(id: i64, lease: &Lease, revision: i64) -> Vec<EtcdChange> {
-    let deletes = (0..).zip(lease.keys()).map(|(sub, key)| {
+    let mut changes = delete_keys(lease.keys(), revision);
+
+    changes.push(EtcdChange::LeaseRevoke(id));
+    changes
+}
+
+/// Returns the changes that delete some keys of an expired lease that is too large for one change.
+/// Only an earlier release, or the PD from which this one took over, can have stored such a lease.
+fn shrink_lease(lease: &Lease, revision: i64) -> Vec<EtcdChange> {
+    let mut planned_bytes = 0;
+    let first_keys = lease.keys().take_while(|key| {
+        let has_room = planned_bytes < GROUP_BYTES_MAX;
+        planned_bytes += deletion_bytes(key);
+        has_room
+    });
+
+    delete_keys(first_keys, revision)
+}
+
+fn delete_keys<'a>(keys: impl Iterator<Item = &'a [u8]>, revision: i64) -> Vec<EtcdChange> {
+    let deletions = (0..).zip(keys).map(|(sub, key)| {
         let position = Position { revision, sub };
         EtcdChange::Write(position, KeyWrite::Delete(key.to_vec()))
     });
-    deletes.chain([EtcdChange::LeaseRevoke(id)]).collect()
+
+    deletions.collect()
+}
+
+fn deletion_bytes(key: &[u8]) -> usize {
+    key.len() + DELETION_OVERHEAD_BYTES
 }
 
 fn end_of(ttl: i64, now: Instant) -> Instant {

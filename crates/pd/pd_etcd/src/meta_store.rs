@@ -18,6 +18,20 @@ pub const PREFIX_END: &[u8] = b"pd0";
 pub const VERSION: u8 = 1;
 const HEADER_LEN: usize = 5;
 
+/// The maximum [size](MetaBatch::bytes) of the writes that one request makes atomically.
+///
+/// A replicated PD commits them as one Raft entry, which its members copy several times, and behind
+/// which their heartbeats wait. The limit is twice that of a gRPC message, so that any put fits. A
+/// standalone PD has it too, so that programs behave alike when a cluster grows.
+pub const CHANGE_BYTES_MAX: usize = 32 << 20;
+/// PD's writer adds no further request to a batch that has reached this size.
+pub const GROUP_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of a batch that PD's writer commits: a full group, and its last request.
+pub const BATCH_BYTES_MAX: usize = GROUP_BYTES_MAX + CHANGE_BYTES_MAX;
+/// An upper bound of what a write adds to a Raft entry beyond its key and value: [`PREFIX`], the
+/// header of the value, and the framing of a command.
+pub(crate) const WRITE_OVERHEAD_BYTES: usize = PREFIX.len() + HEADER_LEN + 32;
+
 /// One write: a key without prefix, and its new value or none to delete it.
 type MetaWrite = (Vec<u8>, Option<Vec<u8>>);
 
@@ -25,22 +39,53 @@ type MetaWrite = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaBatch {
     writes: Vec<MetaWrite>,
+    bytes: usize,
 }
 
 impl MetaBatch {
     /// Sets a value.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.writes.push((key, Some(value)));
+        self.push((key, Some(value)));
     }
 
     /// Removes a value.
     pub fn delete(&mut self, key: Vec<u8>) {
-        self.writes.push((key, None));
+        self.push((key, None));
+    }
+
+    fn push(&mut self, write: MetaWrite) {
+        self.bytes += size_of_write(&write);
+        self.writes.push(write);
     }
 
     /// Appends the writes of another batch.
     pub fn append(&mut self, mut other: MetaBatch) {
+        self.bytes += other.bytes;
         self.writes.append(&mut other.writes);
+    }
+
+    /// Returns the size of the batch: its keys and values, and a fixed overhead for each write.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Splits the batch into batches of up to `bytes_max`, in the order of its writes. A write that
+    /// is larger gets a batch of its own.
+    pub fn split(self, bytes_max: usize) -> Vec<MetaBatch> {
+        let mut parts = Vec::new();
+        let mut part = MetaBatch::default();
+
+        for write in self.writes {
+            if !part.is_empty() && part.bytes + size_of_write(&write) > bytes_max {
+                parts.push(std::mem::take(&mut part));
+            }
+            part.push(write);
+        }
+
+        if !part.is_empty() {
+            parts.push(part);
+        }
+        parts
     }
 
     /// Returns whether the batch has no writes.
@@ -185,6 +230,12 @@ impl<E: KvEngine> EngineMetaStore<E> {
     }
 }
 
+fn size_of_write((key, value): &MetaWrite) -> usize {
+    let value_bytes = value.as_ref().map_or(0, Vec::len);
+
+    WRITE_OVERHEAD_BYTES + key.len() + value_bytes
+}
+
 fn engine_key(key: &[u8]) -> Vec<u8> {
     [PREFIX, key].concat()
 }
@@ -279,6 +330,27 @@ mod tests {
         batch.delete(b"t".to_vec());
         store.write(batch).unwrap();
         assert_eq!(store.get(b"t").unwrap(), None);
+    }
+
+    #[test]
+    fn split_keeps_the_order_and_gives_a_large_write_its_own_batch() {
+        let mut batch = MetaBatch::default();
+        batch.delete(b"a".to_vec());
+        batch.delete(b"b".to_vec());
+        batch.delete(b"c".to_vec());
+        batch.put(b"d".to_vec(), vec![0; 1000]);
+        batch.delete(b"e".to_vec());
+
+        let parts = batch.clone().split(2 * (WRITE_OVERHEAD_BYTES + 1));
+
+        let writes: Vec<usize> = parts.iter().map(|part| part.entries().count()).collect();
+        assert_eq!(writes, [2, 1, 1, 1]);
+
+        let mut joined = MetaBatch::default();
+        for part in parts {
+            joined.append(part);
+        }
+        assert_eq!(joined, batch);
     }
 
     #[test]

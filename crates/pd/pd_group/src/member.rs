@@ -16,6 +16,7 @@ use futures::future::{Either, select};
 use kvproto::metapb::{Peer, Region};
 use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use pd::{PdConfig, PdInstance};
+use pd_etcd::meta_store::BATCH_BYTES_MAX;
 use raft_log_engine::RaftLog;
 use raftkv::{Hooks, Inbox, Pools, RaftEngine, SplitConfig, SplitId, SplitIds, Transport};
 use raftstore::{Config, Event, SnapshotFiles, states};
@@ -33,6 +34,8 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 const ELECTION_TICKS: usize = 12;
 /// Limit on the bytes of writes in flight. PD has only a few at a time.
 const PENDING_BYTES_MAX: usize = 64 << 20;
+// The largest batch must be admitted beside the small writes of the TSO.
+const _: () = assert!(BATCH_BYTES_MAX < PENDING_BYTES_MAX);
 /// Pause between attempts to start PD within one term.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -147,6 +150,8 @@ impl<E: KvEngine> Member<E> {
             config: Config {
                 tick_interval: start.election_timeout / ELECTION_TICKS as u32,
                 election_ticks: ELECTION_TICKS,
+                // Only the leader checks this. Members of every release accept such entries.
+                entry_max_bytes: BATCH_BYTES_MAX,
                 ..Config::default()
             },
             max_pending_bytes: PENDING_BYTES_MAX,

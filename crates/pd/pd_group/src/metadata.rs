@@ -70,12 +70,21 @@ pub(crate) fn write<E: KvEngine>(
     async move {
         let leading = engine.leading(REGION).ok_or(Error::Stopped)?;
         let written = kv::write(&engine, leading.ctx, data).await;
-        written.map_err(|error| match error.write_outcome() {
-            // Another member is the leader now, and the client can retry there.
-            WriteOutcome::NotWritten => Error::Stopped,
-            _ => Error::Refused(format!("failed to replicate PD metadata: {error}")),
-        })
+        written.map_err(|error| write_error(&error))
     }
+}
+
+fn write_error(error: &kv::Error) -> Error {
+    let is_too_large = match error {
+        kv::Error::Region(region_error) => region_error.has_raft_entry_too_large(),
+        _ => false,
+    };
+
+    if error.write_outcome() == WriteOutcome::NotWritten && !is_too_large {
+        // Another member is the leader now, and the client can retry there.
+        return Error::Stopped;
+    }
+    Error::Refused(format!("failed to replicate PD metadata: {error}"))
 }
 
 impl<E: KvEngine> MetaStore for Metadata<E> {

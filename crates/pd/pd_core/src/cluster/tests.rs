@@ -5,18 +5,30 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use engine_mem::MemEngine;
 use futures::future::join_all;
 use kvproto::metapb::Region;
-use pd_etcd::meta_store::EngineMetaStore;
+use pd_etcd::meta_store::{BATCH_BYTES_MAX, EngineMetaStore};
 use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
 use super::*;
 use crate::gc::{NULL_KEYSPACE, Points};
 use crate::regions::RegionInfo;
 
+mod sizes;
+
 struct CountingStore {
     inner: EngineMetaStore<MemEngine>,
     synced: AtomicUsize,
     later: AtomicUsize,
     fails: AtomicBool,
+    /// The size of the largest batch so far.
+    largest_bytes: AtomicUsize,
+}
+
+impl CountingStore {
+    fn measure(&self, batch: &MetaBatch) {
+        assert!(batch.bytes() <= BATCH_BYTES_MAX, "Raft would reject it");
+        self.largest_bytes
+            .fetch_max(batch.bytes(), Ordering::Relaxed);
+    }
 }
 
 impl MetaStore for CountingStore {
@@ -36,11 +48,13 @@ impl MetaStore for CountingStore {
         if self.fails.load(Ordering::Relaxed) {
             return Err(Error::Refused("the disk is gone".to_owned()));
         }
+        self.measure(&batch);
         self.synced.fetch_add(1, Ordering::Relaxed);
         self.inner.write(batch)
     }
 
     fn write_later(&self, batch: MetaBatch) -> Result<()> {
+        self.measure(&batch);
         self.later.fetch_add(1, Ordering::Relaxed);
         self.inner.write_later(batch)
     }
@@ -67,6 +81,7 @@ impl World {
             synced: AtomicUsize::new(0),
             later: AtomicUsize::new(0),
             fails: AtomicBool::new(false),
+            largest_bytes: AtomicUsize::new(0),
         });
         let fatal = Arc::new(AtomicBool::new(false));
         let observed = Arc::clone(&fatal);
