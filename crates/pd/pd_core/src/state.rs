@@ -7,6 +7,8 @@ mod load;
 
 pub use gc::saved_safe_point_key;
 
+use std::collections::HashMap;
+
 use cluster_control::encryption;
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};
 use kvproto::pdpb::{RegionHeartbeatRequest, SplitID, StoreStats};
@@ -305,11 +307,15 @@ impl PdState {
         let version = |region: &Region| region.get_region_epoch().get_version();
         let known = |part: &Region| self.regions.get(part.get_id());
         let leader = parts.iter().find_map(|part| known(part)?.leader.as_ref());
+        let part_versions: HashMap<u64, u64> = parts
+            .iter()
+            .map(|part| (part.get_id(), version(part)))
+            .collect();
         let is_new = |part: &&Region| {
             let mut others = self.regions.scan(part.get_start_key(), part.get_end_key());
             let is_behind = |other: &Region| {
-                let now = parts.iter().find(|part| part.get_id() == other.get_id());
-                now.is_some_and(|now| version(other) < version(now))
+                let now = part_versions.get(&other.get_id());
+                now.is_some_and(|now| version(other) < *now)
             };
             known(part).is_none_or(|known| version(&known.region) < version(part))
                 && others.all(|other| is_behind(&other.region))
