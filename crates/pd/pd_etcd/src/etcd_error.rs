@@ -22,6 +22,12 @@ pub enum EtcdError {
     /// A transaction has too many operations.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOperations,
+    /// The ranges of a transaction cover too many keys. etcd has no such error.
+    #[error("etcdserver: txn request scans more than {keys_max} keys, use fewer or smaller ranges")]
+    TooManyKeysScanned {
+        /// The limit, for the current size of the store.
+        keys_max: usize,
+    },
     /// A transaction writes a key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,

@@ -6,6 +6,10 @@ use super::key_range::KeyRange;
 use super::store::{EtcdState, Found, Version, write_bytes};
 use super::{EtcdError, EtcdResult};
 
+/// The maximum number of revisions that one batch covers. It keeps a step of a watcher short when
+/// none of a long history matches.
+const BATCH_REVISIONS_MAX: usize = 4096;
+
 /// Selects the events that a watcher receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchFilter {
@@ -30,7 +34,7 @@ pub struct EventBatch {
 
 impl EtcdState {
     /// Returns the events from revision `from` on, up to the current revision or about `bytes_max`.
-    /// A revision is never split across batches.
+    /// A revision is never split across batches. A batch may be empty although later ones are not.
     pub fn events(
         &self,
         filter: &WatchFilter,
@@ -49,13 +53,12 @@ impl EtcdState {
         let mut bytes = 0;
         // Return at least one revision, or the reader would make no progress.
         let bytes_max = bytes_max.max(1);
-        let first = self.log.partition_point(|entry| entry.revision < from);
-        for entry in self.log.range(first..) {
-            if bytes >= bytes_max {
+        for (visited, entry) in self.log_from(from).enumerate() {
+            if bytes >= bytes_max || visited == BATCH_REVISIONS_MAX {
                 batch.next_revision = entry.revision;
                 break;
             }
-            for key in entry.keys.iter().filter(|key| filter.keys.contains(key)) {
+            for key in entry.keys_in(&filter.keys) {
                 if let Some(event) = self.event_at(filter, key, entry.revision) {
                     bytes += event_bytes(&event);
                     batch.events.push(event);
@@ -63,6 +66,13 @@ impl EtcdState {
             }
         }
         Ok(batch)
+    }
+
+    /// Returns each key that was written from revision `from` on, with the revision of that write.
+    /// Compacted revisions are missing.
+    pub fn writes_from(&self, from: i64) -> impl Iterator<Item = (i64, &[u8])> {
+        self.log_from(from)
+            .flat_map(|entry| entry.keys.iter().map(move |key| (entry.revision, &**key)))
     }
 
     fn event_at(&self, filter: &WatchFilter, key: &[u8], revision: i64) -> Option<Event> {

@@ -1,6 +1,7 @@
 //! A key range in etcd's notation: a key, and a range end that is empty, `\0` or a key.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// The bounds of a range, as an ordered map takes them.
 pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -36,12 +37,42 @@ impl KeyRange {
 
     /// Returns whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
-        let before_end = match &self.end {
-            Bound::Included(end) => key <= end.as_slice(),
-            Bound::Excluded(end) => key < end.as_slice(),
-            Bound::Unbounded => true,
-        };
-        before_end && key >= self.start.as_slice()
+        key >= self.start() && !self.ends_before(key)
+    }
+
+    /// Returns the start key, which is inclusive.
+    pub(super) fn start(&self) -> &[u8] {
+        &self.start
+    }
+
+    /// Returns whether `key` lies beyond the end of the range.
+    pub(super) fn ends_before(&self, key: &[u8]) -> bool {
+        match &self.end {
+            Bound::Included(end) => key > end.as_slice(),
+            Bound::Excluded(end) => key >= end.as_slice(),
+            Bound::Unbounded => false,
+        }
+    }
+
+    /// Returns whether the end of this range lies beyond that of `other`.
+    pub(super) fn ends_after(&self, other: &KeyRange) -> bool {
+        match (&self.end, &other.end) {
+            (_, Bound::Unbounded) => false,
+            (Bound::Unbounded, _) => true,
+            (Bound::Included(end), _) => other.ends_before(end),
+            (Bound::Excluded(end), Bound::Included(other_end) | Bound::Excluded(other_end)) => {
+                end > other_end
+            }
+        }
+    }
+
+    /// Returns the part of `sorted_keys` that the range contains.
+    pub(super) fn select<'a>(&self, sorted_keys: &'a [Arc<[u8]>]) -> &'a [Arc<[u8]>] {
+        let first = sorted_keys.partition_point(|key| **key < *self.start());
+        let from_start = &sorted_keys[first..];
+        let length = from_start.partition_point(|key| !self.ends_before(key));
+
+        &from_start[..length]
     }
 
     /// Returns the bounds for an ordered map, or `None` for an empty range, whose bounds a map

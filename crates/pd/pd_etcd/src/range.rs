@@ -1,4 +1,10 @@
 //! Reads: ranges at a revision, their filters and sort orders, and comparisons.
+//!
+//! A page in key order visits only its own keys. Its count, and most comparisons of a range, come
+//! from the blocks of [`LiveKeys`](super::live_keys::LiveKeys).
+
+use std::cell::Cell;
+use std::cmp::Ordering;
 
 use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, Compare_oneof_target_union,
@@ -6,25 +12,65 @@ use kvproto_messages::etcdserverpb::{
 };
 
 use super::key_range::KeyRange;
-use super::store::{EtcdState, Found};
+use super::live_keys::{Block, Summary};
+use super::store::{EtcdState, Found, Version};
 use super::{EtcdError, EtcdResult};
+
+/// The number of keys that a transaction may scan, in addition to two passes over the whole store.
+/// Writes wait while a transaction runs.
+pub const SCANNED_KEYS_MAX: usize = 100_000;
+
+/// Counts the keys that a request has visited.
+#[derive(Debug, Default)]
+pub(super) struct ScannedKeys(Cell<usize>);
+
+impl ScannedKeys {
+    fn add(&self, keys: usize) {
+        self.0.set(self.0.get() + keys);
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.0.get()
+    }
+}
 
 impl EtcdState {
     /// Reads a range. Only the revision is set in the response header.
     pub fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
+        let bytes_max = self.limits.response_bytes_max;
+
+        self.read_range(request, bytes_max, &ScannedKeys::default())
+    }
+
+    pub(super) fn read_range(
+        &self,
+        request: &RangeRequest,
+        bytes_max: usize,
+        scanned: &ScannedKeys,
+    ) -> EtcdResult<RangeResponse> {
         let revision = self.check_range(request)?;
         let range = KeyRange::new(request.get_key(), request.get_range_end());
-        let found = self.find(&range, revision);
-        range_response(
-            request,
-            found,
-            self.revision,
-            self.limits.response_bytes_max,
-        )
+
+        let count = self.count(&range, revision, scanned);
+        let found = self.find(&range, revision, scanned);
+
+        let mut response = range_response(request, found, count, bytes_max)?;
+        response.mut_header().set_revision(self.revision);
+        Ok(response)
+    }
+
+    /// Rejects a transaction that has scanned more keys than it may.
+    pub(super) fn check_scanned(&self, scanned: &ScannedKeys) -> EtcdResult<()> {
+        let keys_max = 2 * self.keys.len() + SCANNED_KEYS_MAX;
+
+        if scanned.total() > keys_max {
+            return Err(EtcdError::TooManyKeysScanned { keys_max });
+        }
+        Ok(())
     }
 
     /// The revision to read at.
-    pub(super) fn check_range(&self, request: &RangeRequest) -> EtcdResult<i64> {
+    fn check_range(&self, request: &RangeRequest) -> EtcdResult<i64> {
         if request.get_key().is_empty() {
             return Err(EtcdError::EmptyKey);
         }
@@ -39,23 +85,63 @@ impl EtcdState {
     }
 
     /// Returns the keys that exist in the range at a revision, in key order.
-    pub(super) fn find(&self, range: &KeyRange, revision: i64) -> Vec<Found<'_>> {
-        let Some(bounds) = range.bounds() else {
-            return Vec::new();
-        };
-        let keys = self.keys.range::<[u8], _>(bounds);
-        keys.filter_map(|(key, versions)| {
-            let until = versions.partition_point(|version| version.position.revision <= revision);
-            Found::of_version(key, versions.get(until.checked_sub(1)?)?)
+    pub(super) fn find<'a, 'b>(
+        &'a self,
+        range: &KeyRange,
+        revision: i64,
+        scanned: &'b ScannedKeys,
+    ) -> impl DoubleEndedIterator<Item = Found<'a>> + use<'a, 'b> {
+        let stored = range
+            .bounds()
+            .map(|bounds| self.keys.range::<[u8], _>(bounds))
+            .unwrap_or_default();
+
+        stored.filter_map(move |(key, versions)| {
+            scanned.add(1);
+            Found::of_version(key, version_at(versions, revision)?)
         })
-        .collect()
+    }
+
+    /// Returns the number of keys that exist in the range at a revision.
+    fn count(&self, range: &KeyRange, revision: i64, scanned: &ScannedKeys) -> usize {
+        let current_count = self.live_keys.count(range);
+        let later_entries = self.log_from(revision + 1);
+
+        // A small range is scanned faster than a long history.
+        if current_count < later_entries.len() {
+            return self.find(range, revision, scanned).count();
+        }
+
+        // Undo the later writes. A client that pages at a fixed revision pays only for these.
+        scanned.add(later_entries.len());
+        let mut created = 0;
+        let mut deleted = 0;
+
+        for entry in later_entries {
+            for key in entry.keys_in(range) {
+                scanned.add(1);
+
+                let existed = self.exists_at(key, entry.revision - 1);
+                let exists = self.exists_at(key, entry.revision);
+                created += usize::from(exists && !existed);
+                deleted += usize::from(existed && !exists);
+            }
+        }
+        current_count + deleted - created
+    }
+
+    fn exists_at(&self, key: &[u8], revision: i64) -> bool {
+        let versions = self.keys.get(key);
+        let version = versions.and_then(|versions| version_at(versions, revision));
+
+        version.is_some_and(|version| version.value.is_some())
     }
 
     /// Whether a comparison holds now. A range holds when all its keys do.
-    pub(super) fn holds(&self, compare: &Compare) -> bool {
+    pub(super) fn holds(&self, compare: &Compare, scanned: &ScannedKeys) -> bool {
         let range = KeyRange::new(compare.get_key(), compare.get_range_end());
-        let found = self.find(&range, self.revision);
-        if found.is_empty() {
+
+        if self.live_keys.count(&range) == 0 {
             // A missing key has no value to compare, and all its numbers are 0.
             let absent = Found {
                 key: compare.get_key(),
@@ -68,35 +154,78 @@ impl EtcdState {
             return compare.get_target() != Compare_CompareTarget::VALUE
                 && compare_one(compare, &absent);
         }
-        found.iter().all(|found| compare_one(compare, found))
+
+        self.live_keys.blocks_in(&range).iter().all(|block| {
+            let keys = range.select(&block.keys);
+
+            // A summary is worth computing only for a comparison of the whole block.
+            if keys.len() == block.keys.len() && proves(self.summary(block), compare) {
+                return true;
+            }
+
+            scanned.add(keys.len());
+            keys.iter()
+                .filter_map(|key| self.found(key))
+                .all(|found| compare_one(compare, &found))
+        })
+    }
+
+    fn summary<'a>(&self, block: &'a Block) -> &'a Summary {
+        let pairs = block.keys.iter().filter_map(|key| self.found(key));
+
+        block.summary.get_or_init(|| Summary::of(pairs))
+    }
+}
+
+/// Returns the last version that is not newer than `revision`.
+fn version_at(versions: &[Version], revision: i64) -> Option<&Version> {
+    let until = versions.partition_point(|version| version.position.revision <= revision);
+
+    versions.get(until.checked_sub(1)?)
+}
+
+/// Returns whether the summary of a block shows that the comparison holds for all its keys.
+fn proves(summary: &Summary, compare: &Compare) -> bool {
+    let extremes = match compare.get_target() {
+        Compare_CompareTarget::VALUE => return false,
+        Compare_CompareTarget::VERSION => summary.version,
+        Compare_CompareTarget::CREATE => summary.create_revision,
+        Compare_CompareTarget::MOD => summary.mod_revision,
+        Compare_CompareTarget::LEASE => summary.lease,
+    };
+    let wanted = wanted_number(compare);
+
+    match compare.get_result() {
+        Compare_CompareResult::EQUAL => extremes.min == wanted && extremes.max == wanted,
+        Compare_CompareResult::NOT_EQUAL => wanted < extremes.min || wanted > extremes.max,
+        Compare_CompareResult::GREATER => extremes.min > wanted,
+        Compare_CompareResult::LESS => extremes.max < wanted,
+    }
+}
+
+/// Returns the number to compare with. One that is not given, or given for another target, is 0.
+fn wanted_number(compare: &Compare) -> i64 {
+    use Compare_oneof_target_union as Wanted;
+
+    match (compare.get_target(), &compare.target_union) {
+        (Compare_CompareTarget::VERSION, Some(Wanted::version(number)))
+        | (Compare_CompareTarget::CREATE, Some(Wanted::create_revision(number)))
+        | (Compare_CompareTarget::MOD, Some(Wanted::mod_revision(number)))
+        | (Compare_CompareTarget::LEASE, Some(Wanted::lease(number))) => *number,
+        _ => 0,
     }
 }
 
 fn compare_one(compare: &Compare, found: &Found<'_>) -> bool {
-    use Compare_oneof_target_union as Wanted;
-    // A number that is not given, or given for another target, counts as 0.
-    let ordering = match (compare.get_target(), &compare.target_union) {
-        (Compare_CompareTarget::VALUE, Some(Wanted::value(wanted))) => {
-            found.value.cmp(wanted.as_slice())
-        }
-        (Compare_CompareTarget::VALUE, _) => found.value.cmp(&[]),
-        (Compare_CompareTarget::VERSION, wanted) => found.count.cmp(match wanted {
-            Some(Wanted::version(wanted)) => wanted,
-            _ => &0,
-        }),
-        (Compare_CompareTarget::CREATE, wanted) => found.create_revision.cmp(match wanted {
-            Some(Wanted::create_revision(wanted)) => wanted,
-            _ => &0,
-        }),
-        (Compare_CompareTarget::MOD, wanted) => found.mod_revision.cmp(match wanted {
-            Some(Wanted::mod_revision(wanted)) => wanted,
-            _ => &0,
-        }),
-        (Compare_CompareTarget::LEASE, wanted) => found.lease.cmp(match wanted {
-            Some(Wanted::lease(wanted)) => wanted,
-            _ => &0,
-        }),
+    let wanted = wanted_number(compare);
+    let ordering = match compare.get_target() {
+        Compare_CompareTarget::VALUE => found.value.cmp(compare.get_value()),
+        Compare_CompareTarget::VERSION => found.count.cmp(&wanted),
+        Compare_CompareTarget::CREATE => found.create_revision.cmp(&wanted),
+        Compare_CompareTarget::MOD => found.mod_revision.cmp(&wanted),
+        Compare_CompareTarget::LEASE => found.lease.cmp(&wanted),
     };
+
     match compare.get_result() {
         Compare_CompareResult::EQUAL => ordering.is_eq(),
         Compare_CompareResult::NOT_EQUAL => ordering.is_ne(),
@@ -105,36 +234,39 @@ fn compare_one(compare: &Compare, found: &Found<'_>) -> bool {
     }
 }
 
-/// Filters, sorts and truncates the keys found. The count covers the whole range, before filters
-/// and limit.
-pub(super) fn range_response(
+/// Filters, sorts and truncates the keys of a range, which come in key order. As in etcd, `count`
+/// covers the whole range, before filters and limit. The caller sets the header.
+pub(super) fn range_response<'a>(
     request: &RangeRequest,
-    mut found: Vec<Found<'_>>,
-    revision: i64,
+    found: impl DoubleEndedIterator<Item = Found<'a>>,
+    count: usize,
     bytes_max: usize,
 ) -> EtcdResult<RangeResponse> {
     let mut response = RangeResponse::default();
-    response.mut_header().set_revision(revision);
-    response.set_count(i64::try_from(found.len()).unwrap_or(i64::MAX));
+    response.set_count(i64::try_from(count).unwrap_or(i64::MAX));
     if request.get_count_only() {
         return Ok(response);
     }
-    filter(request, &mut found);
-    sort(request, &mut found);
-    if let Ok(limit) = usize::try_from(request.get_limit())
-        && limit > 0
-        && found.len() > limit
-    {
-        found.truncate(limit);
-        response.set_more(true);
-    }
+
+    let limit = match usize::try_from(request.get_limit()) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(limit) => limit,
+    };
+    let matching = found.filter(|found| passes_filters(request, found));
+
+    // One key beyond the limit shows whether there are more.
+    let mut page = first_in_order(request, matching, limit.saturating_add(1));
+    response.set_more(page.len() > limit);
+    page.truncate(limit);
+
     if request.get_keys_only() {
-        for found in &mut found {
+        for found in &mut page {
             found.value = &[];
         }
     }
-    check_size(found.iter(), bytes_max)?;
-    response.set_kvs(found.into_iter().map(Found::to_message).collect());
+
+    check_size(page.iter(), bytes_max)?;
+    response.set_kvs(page.into_iter().map(Found::to_message).collect());
     Ok(response)
 }
 
@@ -152,33 +284,48 @@ pub(super) fn check_size<'a>(
     Ok(bytes)
 }
 
-fn filter(request: &RangeRequest, found: &mut Vec<Found<'_>>) {
+fn passes_filters(request: &RangeRequest, found: &Found<'_>) -> bool {
     let within = |number: i64, min: i64, max: i64| {
         (min == 0 || number >= min) && (max == 0 || number <= max)
     };
-    found.retain(|found| {
-        within(
-            found.mod_revision,
-            request.get_min_mod_revision(),
-            request.get_max_mod_revision(),
-        ) && within(
-            found.create_revision,
-            request.get_min_create_revision(),
-            request.get_max_create_revision(),
-        )
-    });
+
+    within(
+        found.mod_revision,
+        request.get_min_mod_revision(),
+        request.get_max_mod_revision(),
+    ) && within(
+        found.create_revision,
+        request.get_min_create_revision(),
+        request.get_max_create_revision(),
+    )
 }
 
-fn sort(request: &RangeRequest, found: &mut [Found<'_>]) {
-    match request.get_sort_target() {
-        // They are in this order already.
-        RangeRequest_SortTarget::KEY => {}
-        RangeRequest_SortTarget::VERSION => found.sort_by_key(|found| found.count),
-        RangeRequest_SortTarget::CREATE => found.sort_by_key(|found| found.create_revision),
-        RangeRequest_SortTarget::MOD => found.sort_by_key(|found| found.mod_revision),
-        RangeRequest_SortTarget::VALUE => found.sort_by_key(|found| found.value),
+/// Returns the first `length` keys in the sort order of the request.
+fn first_in_order<'a>(
+    request: &RangeRequest,
+    found: impl DoubleEndedIterator<Item = Found<'a>>,
+    length: usize,
+) -> Vec<Found<'a>> {
+    let is_descending = request.get_sort_order() == RangeRequest_SortOrder::DESCEND;
+
+    let compare: fn(&Found<'_>, &Found<'_>) -> Ordering = match request.get_sort_target() {
+        // The keys come in this order, so the rest of the range is never visited.
+        RangeRequest_SortTarget::KEY if is_descending => return found.rev().take(length).collect(),
+        RangeRequest_SortTarget::KEY => return found.take(length).collect(),
+        RangeRequest_SortTarget::VERSION => |left, right| left.count.cmp(&right.count),
+        RangeRequest_SortTarget::CREATE => {
+            |left, right| left.create_revision.cmp(&right.create_revision)
+        }
+        RangeRequest_SortTarget::MOD => |left, right| left.mod_revision.cmp(&right.mod_revision),
+        RangeRequest_SortTarget::VALUE => |left, right| left.value.cmp(right.value),
+    };
+
+    let mut sorted: Vec<Found<'a>> = found.collect();
+    sorted.sort_by(compare);
+    if is_descending {
+        sorted.reverse();
     }
-    if request.get_sort_order() == RangeRequest_SortOrder::DESCEND {
-        found.reverse();
-    }
+
+    sorted.truncate(length);
+    sorted
 }

@@ -9,7 +9,9 @@ use kvproto_messages::mvccpb::KeyValue;
 use runtime::Instant;
 
 use super::change::{EtcdChange, KeyWrite, Position};
+use super::key_range::KeyRange;
 use super::lease::Leases;
+use super::live_keys::LiveKeys;
 use super::{EtcdError, EtcdResult};
 
 /// The overhead of a version, in addition to its key and value.
@@ -141,6 +143,8 @@ pub struct EtcdState {
     pub(super) limits: EtcdLimits,
     /// Versions by revision. Never an empty list.
     pub(super) keys: BTreeMap<Arc<[u8]>, Vec<Version>>,
+    /// The keys whose last version is not a deletion.
+    pub(super) live_keys: LiveKeys,
     /// The keys that each revision wrote, from the compacted revision on, without gaps.
     pub(super) log: VecDeque<LogEntry>,
     pub(super) revision: i64,
@@ -157,6 +161,29 @@ pub struct EtcdState {
 pub(super) struct LogEntry {
     pub(super) revision: i64,
     pub(super) keys: Vec<Arc<[u8]>>,
+    /// The indexes at which a key is smaller than the one before. Between them the keys are
+    /// sorted. An operation writes its keys in order, so there is at most one for each operation.
+    run_starts: Vec<usize>,
+}
+
+impl LogEntry {
+    fn push(&mut self, key: Arc<[u8]>) {
+        if self.keys.last().is_some_and(|last| *last > key) {
+            self.run_starts.push(self.keys.len());
+        }
+
+        self.keys.push(key);
+    }
+
+    /// Returns the written keys within `range` in their order, without visiting the others.
+    pub(super) fn keys_in(&self, range: &KeyRange) -> impl Iterator<Item = &Arc<[u8]>> {
+        let starts = std::iter::once(0).chain(self.run_starts.iter().copied());
+        let ends = self.run_starts.iter().copied().chain([self.keys.len()]);
+
+        starts
+            .zip(ends)
+            .flat_map(move |(start, end)| range.select(&self.keys[start..end]))
+    }
 }
 
 impl Default for EtcdState {
@@ -171,6 +198,7 @@ impl EtcdState {
         EtcdState {
             limits,
             keys: BTreeMap::new(),
+            live_keys: LiveKeys::default(),
             log: VecDeque::new(),
             revision: 1,
             compacted: 0,
@@ -266,6 +294,13 @@ impl EtcdState {
         (entry.revision > self.compacted).then_some(entry.revision)
     }
 
+    /// Returns the log entries from revision `from` on.
+    pub(super) fn log_from(&self, from: i64) -> impl ExactSizeIterator<Item = &LogEntry> {
+        let first = self.log.partition_point(|entry| entry.revision < from);
+
+        self.log.range(first..)
+    }
+
     fn written_up_to(&self, revision: i64) -> BTreeSet<Arc<[u8]>> {
         let entries = self.log.iter();
         let written = entries.take_while(|entry| entry.revision <= revision);
@@ -332,6 +367,9 @@ impl EtcdState {
         self.total_bytes += bytes;
         if version.value.is_some() {
             self.live_bytes += bytes;
+            self.live_keys.put(&key);
+        } else {
+            self.live_keys.delete(&key);
         }
         self.leases.attach(&key, version.lease);
         versions.push(version);
@@ -339,10 +377,11 @@ impl EtcdState {
         // A version before the compaction is readable, but has no log entry.
         if position.revision >= self.compacted {
             match self.log.back_mut() {
-                Some(entry) if entry.revision == position.revision => entry.keys.push(key),
+                Some(entry) if entry.revision == position.revision => entry.push(key),
                 _ => self.log.push_back(LogEntry {
                     revision: position.revision,
                     keys: vec![key],
+                    run_starts: Vec::new(),
                 }),
             }
         }

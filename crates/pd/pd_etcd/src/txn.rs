@@ -6,7 +6,7 @@
 //!    current revision sees the overlay; a read at a given revision does not.
 //! 4. The writes in the overlay become the changes, all at the next revision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use kvproto_messages::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -16,7 +16,7 @@ use kvproto_messages::mvccpb::KeyValue;
 
 use super::change::{EtcdChange, KeyWrite, Position};
 use super::key_range::KeyRange;
-use super::range::{check_size, range_response};
+use super::range::{ScannedKeys, check_size, range_response};
 use super::store::{EtcdState, Found, write_bytes};
 use super::{EtcdError, EtcdResult};
 
@@ -49,25 +49,28 @@ impl EtcdState {
         check_txn(request, self.limits.txn_operations_max, &mut left)?;
         footprint(request.get_success())?;
         footprint(request.get_failure())?;
-        let path = self.choose_branches(request);
         let mut plan = Plan::new(self);
+        let path = self.choose_branches(request, &plan.scanned)?;
         let response = plan.txn(request, &path)?;
         Ok((plan.changes(), response))
     }
 
     /// Which branch is taken, here and in every nested transaction of that branch.
-    fn choose_branches(&self, request: &TxnRequest) -> Path {
-        let succeeded = request.get_compare().iter().all(|one| self.holds(one));
-        let nested = branch(request, succeeded)
-            .iter()
-            .filter_map(|op| match &op.request {
-                Some(RequestOp_oneof_request::request_txn(txn)) => Some(self.choose_branches(txn)),
-                _ => None,
-            });
-        Path {
-            succeeded,
-            nested: nested.collect(),
+    fn choose_branches(&self, request: &TxnRequest, scanned: &ScannedKeys) -> EtcdResult<Path> {
+        let mut succeeded = true;
+        for compare in request.get_compare() {
+            succeeded = succeeded && self.holds(compare, scanned);
+            self.check_scanned(scanned)?;
         }
+
+        let mut nested = Vec::new();
+        for op in branch(request, succeeded) {
+            if let Some(RequestOp_oneof_request::request_txn(txn)) = &op.request {
+                nested.push(self.choose_branches(txn, scanned)?);
+            }
+        }
+
+        Ok(Path { succeeded, nested })
     }
 }
 
@@ -214,6 +217,7 @@ struct Plan<'a> {
     free_bytes: usize,
     /// The remaining size budget of the response.
     response_bytes: usize,
+    scanned: ScannedKeys,
 }
 
 impl<'a> Plan<'a> {
@@ -226,6 +230,7 @@ impl<'a> Plan<'a> {
             writes: Vec::new(),
             free_bytes: limits.live_bytes_max.saturating_sub(state.live_bytes()),
             response_bytes: limits.response_bytes_max,
+            scanned: ScannedKeys::default(),
         }
     }
 
@@ -249,20 +254,27 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Returns the keys of the range that this transaction has written, as they are now.
+    fn written_in(&self, range: &KeyRange) -> btree_map::Range<'_, Vec<u8>, Option<KeyValue>> {
+        range
+            .bounds()
+            .map(|bounds| self.overlay.range::<[u8], _>(bounds))
+            .unwrap_or_default()
+    }
+
+    /// Returns the keys that exist in the range after the writes so far, in key order.
     fn find(&self, range: &KeyRange) -> Vec<Found<'_>> {
-        let mut found = self.state.find(range, self.state.revision);
-        let Some(bounds) = range.bounds() else {
-            return found;
-        };
-        for (key, written) in self.overlay.range::<[u8], _>(bounds) {
-            let place = found.binary_search_by_key(&key.as_slice(), |found| found.key);
-            match (place, written.as_ref().map(Found::of_message)) {
-                (Ok(at), Some(now)) => found[at] = now,
-                (Err(at), Some(now)) => found.insert(at, now),
-                (Ok(at), None) => drop(found.remove(at)),
-                (Err(_), None) => {}
-            }
+        let stored = self.state.find(range, self.state.revision, &self.scanned);
+        let mut found: Vec<Found<'_>> = stored
+            .filter(|found| !self.overlay.contains_key(found.key))
+            .collect();
+
+        for (_, written) in self.written_in(range) {
+            found.extend(written.as_ref().map(Found::of_message));
         }
+
+        // The list consists of two sorted runs, which a stable sort merges in linear time.
+        found.sort_by_key(|found| found.key);
         found
     }
 
@@ -335,15 +347,19 @@ impl<'a> Plan<'a> {
     }
 
     fn range(&mut self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
-        let revision = self.state.check_range(request)?;
         let range = KeyRange::new(request.get_key(), request.get_range_end());
-        let found = if request.get_revision() > 0 {
-            self.state.find(&range, revision)
-        } else {
-            self.find(&range)
-        };
         let bytes_max = self.response_bytes;
-        let response = range_response(request, found, self.current_revision(), bytes_max)?;
+        let sees_writes = request.get_revision() <= 0 && self.written_in(&range).next().is_some();
+
+        let mut response = if sees_writes {
+            let found = self.find(&range);
+            let count = found.len();
+            range_response(request, found.into_iter(), count, bytes_max)?
+        } else {
+            self.state.read_range(request, bytes_max, &self.scanned)?
+        };
+        response.mut_header().set_revision(self.current_revision());
+
         let kvs = response.get_kvs().iter();
         let bytes = kvs.map(|kv| write_bytes(kv.get_key().len(), kv.get_value().len()));
         self.spend_response(bytes.sum())?;
@@ -379,6 +395,7 @@ impl<'a> Plan<'a> {
                 None => return Err(EtcdError::KeyNotFound),
             }
             response.mut_responses().push(op_response);
+            self.state.check_scanned(&self.scanned)?;
         }
         response.mut_header().set_revision(self.current_revision());
         Ok(response)

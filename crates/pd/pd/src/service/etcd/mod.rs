@@ -28,6 +28,7 @@ pub(super) fn status_code(error: &EtcdError) -> RpcStatusCode {
         | EtcdError::ValueProvided
         | EtcdError::LeaseProvided
         | EtcdError::TooManyOperations
+        | EtcdError::TooManyKeysScanned { .. }
         | EtcdError::DuplicateKey => RpcStatusCode::INVALID_ARGUMENT,
         EtcdError::Compacted { .. } | EtcdError::FutureRevision | EtcdError::LeaseTtlTooLarge => {
             RpcStatusCode::OUT_OF_RANGE
@@ -147,6 +148,11 @@ mod tests {
                 EtcdError::FutureRevision,
                 11,
                 "mvcc: required revision is a future revision",
+            ),
+            (
+                EtcdError::TooManyKeysScanned { keys_max: 9 },
+                3,
+                "txn request scans more than 9 keys, use fewer or smaller ranges",
             ),
             (EtcdError::NoSpace, 8, "mvcc: database space exceeded"),
             (EtcdError::ResponseTooLarge, 8, "response is too large"),
