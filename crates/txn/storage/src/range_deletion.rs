@@ -4,6 +4,11 @@
 //! ([`mvcc::TxnEntries`]). A deletion spares the other kind: it covers only the stretches between
 //! entries of that kind. So it reads its range first, and `txn::range_deletions` keeps new entries
 //! of the other kind out meanwhile.
+//!
+//! Only the leader reads, but every replica applies the result. The replicas have the same raw
+//! keys. They do not have the same versions, because each store runs GC at its own pace. So a
+//! `KvDeleteRange` gives every stretch a range tombstone, even if the leader finds it empty. A
+//! follower would otherwise lose a write record and keep its long value, which then counts as raw.
 
 use engine_traits::{Cf, EngineIterator as _, IterOptions};
 use kv::{Modify, Snapshot};
@@ -13,12 +18,15 @@ use txn_types::{Key, KeyRange, successor};
 use crate::reads::{SCAN_YIELD_KEYS, yield_now};
 use crate::{Error, Result};
 
-/// A stretch with at most this many keys is deleted key by key, because every range tombstone slows
-/// down all reads of its memtable.
+/// A stretch with at most this many raw keys is deleted key by key, because every range tombstone
+/// slows down all reads of its memtable.
 const FEW_KEYS_MAX: usize = 4;
 
 /// With keys of usual sizes, this many modifications fit into one Raft entry.
 const MODIFIES_MAX: usize = 50_000;
+
+/// A `KvDeleteRange` takes one range tombstone for each raw key that it spares.
+const TRANSACTIONAL_TOMBSTONES_MAX: usize = 10_000;
 
 /// The two kinds of keys that a client can write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,10 +97,46 @@ impl RangeDeletion {
                 self.delete_stretches(snapshot, *cf, range, &mut modifies)
                     .await?;
             }
+
+            if modifies.len() > self.modifies_max() {
+                return self.beyond_limit(snapshot);
+            }
         }
         Ok(modifies)
     }
 
+    fn modifies_max(&self) -> usize {
+        match self.kind {
+            KeyKind::Transactional => TRANSACTIONAL_TOMBSTONES_MAX,
+            KeyKind::Raw => MODIFIES_MAX,
+        }
+    }
+
+    /// Returns the result for a range with too many stretches.
+    fn beyond_limit(&self, snapshot: &impl Snapshot) -> Result<Vec<Modify>> {
+        if self.kind == KeyKind::Raw {
+            return Err(Error::InvalidRequest(
+                "raw and transactional keys alternate too often in this range, and nothing was \
+                 deleted from its region; delete it in smaller parts"
+                    .to_owned(),
+            ));
+        }
+
+        if may_have_transactions(snapshot)? {
+            return Err(Error::InvalidRequest(format!(
+                "this range has about {TRANSACTIONAL_TOMBSTONES_MAX} raw keys or more, and nothing \
+                 was deleted from its region; delete it in smaller parts"
+            )));
+        }
+
+        // The region has only raw keys. Any version on a follower is garbage, which its GC removes.
+        for (cf, range) in &self.ranges {
+            check_within_region(snapshot, *cf, range)?;
+        }
+        Ok(Vec::new())
+    }
+
+    /// Adds the deletions for one column family. It stops early if they exceed the limit.
     async fn delete_stretches<S: Snapshot>(
         &self,
         snapshot: &S,
@@ -132,12 +176,8 @@ impl RangeDeletion {
                 }
             }
 
-            if modifies.len() > MODIFIES_MAX {
-                return Err(Error::InvalidRequest(
-                    "raw and transactional keys alternate too often in this range, and nothing \
-                     was deleted from its region; delete it in smaller parts"
-                        .to_owned(),
-                ));
+            if modifies.len() > self.modifies_max() {
+                return Ok(());
             }
 
             entry_count += 1;
@@ -154,16 +194,16 @@ impl RangeDeletion {
 
     /// Adds the deletion of a stretch that ends before `end`.
     fn delete(&self, cf: Cf, stretch: Stretch, end: &[u8], modifies: &mut Vec<Modify>) {
-        // Watches and log backups learn of removed locks and write records only from a tombstone.
-        let needs_tombstone = cf != Cf::Default;
-        let few_keys_max = if needs_tombstone { 0 } else { FEW_KEYS_MAX };
-
         let is_empty_range = !end.is_empty() && stretch.start == end;
         if is_empty_range {
             return;
         }
 
-        if stretch.has_bound_of_request || stretch.first_keys.len() > few_keys_max {
+        let needs_tombstone = self.kind == KeyKind::Transactional
+            || stretch.has_bound_of_request
+            || stretch.first_keys.len() > FEW_KEYS_MAX;
+
+        if needs_tombstone {
             modifies.push(tombstone(cf, KeyRange::new(&stretch.start, end)));
         } else {
             let deletion = |key| Modify::Delete(cf, key);
@@ -289,4 +329,50 @@ fn may_have_transactions(snapshot: &impl Snapshot) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_mem::MemEngine;
+    use engine_traits::{KvEngine as _, WriteBatch as _, WriteOptions};
+    use futures::FutureExt as _;
+    use kv::RegionSnapshot;
+
+    use super::*;
+
+    #[test]
+    fn transactional_deletion_covers_a_version_that_only_a_follower_has() {
+        // The leader's GC has removed every version of `k`, which lay between two raw keys.
+        let leader = MemEngine::new();
+        let mut batch = leader.write_batch();
+        for raw_key in [b"c", b"x"] {
+            batch.put(Cf::Default, &keys::data_key(raw_key), b"raw");
+        }
+        leader.write(batch, &WriteOptions::default()).unwrap();
+
+        let range = KeyRange::new(b"a", b"z").encoded();
+        let deletion = RangeDeletion {
+            kind: KeyKind::Transactional,
+            layout: Layout::Mixed,
+            ranges: Cf::DATA.map(|cf| (cf, range.clone())).into(),
+        };
+
+        let snapshot = RegionSnapshot::of_store(leader.snapshot());
+        let modifies = deletion.sparing_other_kind(&snapshot).now_or_never();
+        let modifies = modifies.unwrap().unwrap();
+
+        let deletes = |cf: Cf, key: &Key| {
+            modifies.iter().any(|modify| match modify {
+                Modify::DeleteRange(deleted_cf, start, end) => {
+                    *deleted_cf == cf && start <= key && key < end
+                }
+                Modify::Put(..) | Modify::Delete(..) => false,
+            })
+        };
+
+        let version = Key::from_raw(b"k").append_ts(10.into());
+        assert!(deletes(Cf::Write, &version));
+        assert!(deletes(Cf::Default, &version));
+        assert!(!deletes(Cf::Default, &Key::from_encoded_slice(b"c")));
+    }
 }

@@ -449,3 +449,31 @@ fn range_in_which_the_kinds_alternate_too_often_is_rejected_whole() {
     );
     assert_eq!(world.count(), before);
 }
+
+#[test]
+fn transactional_deletion_among_too_many_raw_keys_changes_nothing() {
+    const RAW_KEYS: u32 = 10_010;
+    let world = World::new(1);
+
+    for number in 0..RAW_KEYS {
+        let key = Key::from_encoded(format!("raw{number:05}").into_bytes());
+        world.put(Cf::Default, &key, b"raw");
+    }
+    let range = KeyRange::new(b"a", b"z");
+
+    // A region without transactions has nothing to delete.
+    let before = world.count();
+    world.run(delete_txn_range(&world, &range)).unwrap();
+    assert_eq!(world.count(), before);
+
+    prewrite(&world, b"k", &LONG_VALUE, START_TS);
+    commit(&world, b"k", START_TS);
+
+    let result = world.run(delete_txn_range(&world, &range));
+
+    assert!(
+        matches!(result, Err(Error::InvalidRequest(_))),
+        "{result:?}"
+    );
+    assert_eq!(txn_get(&world, b"k").unwrap(), LONG_VALUE);
+}
