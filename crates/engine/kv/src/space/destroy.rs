@@ -1,17 +1,18 @@
 //! Destroys ranges: removes data that will not be read again, and frees its space.
 //!
-//! 1. SSTs that lie entirely inside the range are deleted, which frees most of the space at no
-//!    cost. This may expose older entries that the deleted files covered. The caller has given up
-//!    all readers of the range, so this cheap step comes first.
-//! 2. Deletions, synced by the engine's writer, remove the rest: data in memtables, in SSTs
-//!    that extend beyond the range, and the entries that step 1 exposed. From here on the range is
-//!    empty, even after a crash.
+//! 1. One synced write deletes the keys of all column families. From here on the range is empty,
+//!    even after a crash.
+//! 2. If the range was large, the SSTs that lie entirely inside it are deleted, which frees most of
+//!    the space at no cost. Step 1 is then repeated, in case one of them had its tombstones.
 //! 3. If the deleted data still takes much space, the range is compacted before the request
 //!    completes (`reclaim`).
 //!
-//! A crash before the end of step 2 may leave part of the range; the caller got no response and
-//! retries. Ranges are destroyed one at a time, on a thread that may block, and the queue is
-//! bounded.
+//! Step 2 must not come first. It takes write records without their long values, and exposes values
+//! that GC has deleted. Under API V1 such a value counts as a raw pair: a raw scan would return it,
+//! and after a crash the repeated request would spare it. Only a full disk, which rejects step 1,
+//! gets step 2 first.
+//!
+//! Ranges are destroyed one at a time, on a thread that may block, and the queue is bounded.
 //!
 //! The same thread frees the space of ranges that clients have deleted, after the response. Earlier
 //! readers may still see that data, so no SSTs are deleted: the range is compacted if it was large
@@ -24,7 +25,7 @@ use std::{mem, slice};
 use engine_traits::{Cf, EngineRange, KvEngine};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use txn_types::Key;
 
@@ -40,6 +41,9 @@ const WAITING_MAX: usize = 256;
 
 /// The column families whose SSTs are deleted. Locks are few, so the range deletion suffices.
 const FILES_OF: [Cf; 2] = [Cf::Default, Cf::Write];
+
+/// A range keeps its SSTs if it has less data than this in each of those column families.
+const FILES_WORTH_BYTES: u64 = 1 << 20;
 
 /// No further range of unknown size is queued behind this many deleted ranges. It is left to the
 /// engine's own compactions. One request can delete a range in each column family of many regions.
@@ -197,6 +201,10 @@ impl DestroyQueue {
         self.0.lock().is_out_of_space = is_out_of_space;
     }
 
+    fn is_out_of_space(&self) -> bool {
+        self.0.lock().is_out_of_space
+    }
+
     fn has_deleted(&self) -> bool {
         !self.0.lock().deleted.is_empty()
     }
@@ -329,19 +337,19 @@ impl<E: KvEngine> Destroyer<E> {
     }
 
     async fn destroy(&mut self, start: Key, end: Key) -> Result<()> {
-        let range = keys::data_key(start.as_encoded())..keys::data_end_key(end.as_encoded());
+        let range = engine_range(&start, &end);
 
-        // Without the latch, a restore or an ingest could lose its values and keep its write
-        // records. A replicated store deletes within the call of `delete_all`.
-        let deletion = {
-            let _latch = self.engine.range_latches().latch(slice::from_ref(&range));
-            for cf in FILES_OF {
-                self.engine
-                    .delete_files_in_range(cf, &range.start, &range.end)?;
-            }
-            (self.delete_all)(start, end)
-        };
-        deletion.await.map_err(half_done)?;
+        if self.waiting.is_out_of_space() {
+            self.delete(&start, &end, Ssts::Deleted)?.await?;
+        } else if self.is_large(&range) {
+            // This fails if the disk has just become full, and the next step frees space then. That
+            // step reports any other failure, because it repeats this one.
+            let _ = self.delete(&start, &end, Ssts::Kept)?.await;
+
+            self.delete(&start, &end, Ssts::Deleted)?.await?;
+        } else {
+            self.delete(&start, &end, Ssts::Kept)?.await?;
+        }
 
         if let Err(error) = self.reclaimer.reclaim(&self.engine, range) {
             // The range is empty, as requested. The engine's own compactions will free the space.
@@ -349,6 +357,48 @@ impl<E: KvEngine> Destroyer<E> {
         }
         Ok(())
     }
+
+    /// A range that cannot be measured counts as large, so that its damaged SSTs are deleted.
+    fn is_large(&self, range: &EngineRange) -> bool {
+        let is_small = |cf: Cf| {
+            let size = self
+                .engine
+                .approximate_data_size(cf, &range.start, &range.end);
+            size.is_ok_and(|bytes| bytes < FILES_WORTH_BYTES)
+        };
+
+        !FILES_OF.into_iter().all(is_small)
+    }
+
+    /// Starts the deletion of all keys in a range. The future completes when that is durable.
+    fn delete(&self, start: &Key, end: &Key, ssts: Ssts) -> Result<BoxFuture<'static, Result<()>>> {
+        let range = engine_range(start, end);
+
+        // Without the latch, a restore or an ingest could lose its values and keep its write
+        // records. A replicated store deletes within the call of `delete_all`.
+        let _latch = self.engine.range_latches().latch(slice::from_ref(&range));
+
+        if ssts == Ssts::Deleted {
+            for cf in FILES_OF {
+                self.engine
+                    .delete_files_in_range(cf, &range.start, &range.end)?;
+            }
+        }
+
+        let deletion = (self.delete_all)(start.clone(), end.clone());
+        Ok(deletion.map_err(half_done).boxed())
+    }
+}
+
+/// What happens to the SSTs inside a range before its keys are deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ssts {
+    Kept,
+    Deleted,
+}
+
+fn engine_range(start: &Key, end: &Key) -> EngineRange {
+    keys::data_key(start.as_encoded())..keys::data_end_key(end.as_encoded())
 }
 
 /// The earlier steps have taken effect, whatever the outcome of the failed one.

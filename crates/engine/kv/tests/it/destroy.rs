@@ -1,13 +1,17 @@
 //! Destroying a range removes all data inside it and none outside, and frees the space.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine, Verdict, WriteBatch as _, WriteOptions};
+use futures::channel::oneshot;
 use futures::executor::block_on;
+use futures::future::{FutureExt as _, join, ready};
+use kv::space::{DeleteAll, Destroyer};
 use kv::{Config, Engine, Modify, WriteData};
-use runtime::{Runtime, Stepper};
+use runtime::{Rng, Runtime, Stepper};
 
 use crate::fixture::{Fixture, key, start};
 
@@ -172,6 +176,52 @@ fn a_deleted_range_gives_its_space_back() {
     runtime.shutdown();
 }
 
+/// A reader, or a crash, between the two steps would find long values without their write records.
+#[test]
+fn ssts_are_deleted_only_after_the_keys_of_all_column_families() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &engine_rocks::Config::default()).unwrap();
+    let record_key = |number: u32| keys::data_key(key(&format!("k{number:04}")).as_encoded());
+
+    let rng = Rng::from_seed(1);
+    let mut batch = engine.write_batch();
+    for number in 0..1024 {
+        let mut record = vec![0; 4096];
+        rng.fill(&mut record);
+        batch.put(Cf::Write, &record_key(number), &record);
+    }
+    engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+    // RocksDB deletes no SST of level 0.
+    engine.flush(&Cf::DATA).unwrap();
+    engine.compact_range(Cf::Write, None, None).unwrap();
+
+    // This deletes nothing, and notes whether the SST of a record is still there.
+    let found = Arc::new(Mutex::new(Vec::new()));
+    let delete_all: DeleteAll = {
+        let engine = engine.clone();
+        let found = Arc::clone(&found);
+        let probe = record_key(0);
+
+        Box::new(move |_, _| {
+            let record = engine_traits::Peekable::get(&engine, Cf::Write, &probe).unwrap();
+            found.lock().unwrap().push(record.is_some());
+            ready(Ok(())).boxed()
+        })
+    };
+
+    let (stopped, _) = oneshot::channel();
+    let (destroyer, queue) = Destroyer::new(engine, delete_all, stopped);
+    let request = async {
+        let destroyed = queue.push(key("a"), key("z")).unwrap();
+        destroyed.await.unwrap().unwrap();
+        queue.close();
+    };
+    block_on(join(destroyer.run(), request));
+
+    assert_eq!(*found.lock().unwrap(), [true, false]);
+}
+
 /// A destroyed range stays empty after a crash.
 #[test]
 fn destroy_range_is_durable_when_it_completes() {
@@ -200,7 +250,7 @@ fn filters_never_see_local_state() {
     let mut batch = engine.write_batch();
     batch.put(Cf::Default, keys::STORE_IDENT_KEY, b"ident");
     engine.write(batch, &WriteOptions::SYNCED).unwrap();
-    let everything = std::sync::Arc::new(|| -> engine_traits::CompactionFilter {
+    let everything = Arc::new(|| -> engine_traits::CompactionFilter {
         Box::new(|seen, _| {
             assert_eq!(seen, key("k").as_encoded());
             Verdict::Remove
