@@ -68,6 +68,9 @@ pub(super) struct World {
     pub(super) at_rest: AtRest,
     /// The region that the last merge has removed.
     pub(super) last_merged: Mutex<Option<Route>>,
+    /// For each row that has been destroyed beside its writers: a timestamp from after the range
+    /// deletion that followed, or `u64::MAX` until then.
+    pub(super) destroyed_until: Mutex<BTreeMap<Key, u64>>,
     /// Where the stores write backups.
     pub(super) backup_directory: PathBuf,
     /// The store address of the only server that may have damaged data.
@@ -107,6 +110,7 @@ impl World {
             activities: Mutex::default(),
             at_rest,
             last_merged: Mutex::default(),
+            destroyed_until: Mutex::default(),
             backup_directory,
             victim_address,
             violation: Mutex::default(),

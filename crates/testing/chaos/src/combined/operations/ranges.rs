@@ -86,12 +86,20 @@ pub(super) async fn destroy(world: &World, rng: &mut StdRng) {
         has_succeeded
     };
 
+    let note_destroyed_until = |ts: u64| {
+        let rows = span.keys().map(|row| (row, ts));
+        world.destroyed_until.lock().extend(rows);
+    };
+    note_destroyed_until(u64::MAX);
+
     let began = world.now();
     let results = join_all(client.stores().into_keys().map(&destroy_on)).await;
     if results.contains(&true) {
         world.note_activity(Operation::DestroyRange, &[span.table], began);
     }
     complete_wipe(world, &span, WipeKind::Destruction, began).await;
+
+    note_destroyed_until(client.timestamp().await);
 }
 
 fn is_unprepared(failure: &Failure) -> bool {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{RawDeleteRangeRequest, RawScanRequest};
+use kvproto::kvrpcpb::{KvPair, RawDeleteRangeRequest, RawScanRequest};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use test_tools::requests;
@@ -93,14 +93,34 @@ async fn scan(world: &World, span: &Span) {
         request.set_limit(ROWS as u32);
         let response = client.send_to_leader(route, request).await?;
 
-        let mut pairs = response.get_kvs().iter();
-        if let Some(pair) = pairs.find(|pair| !pair.has_error() && pair.value != VALUE) {
+        let is_unexpected = |pair: &&KvPair| {
+            !pair.has_error() && pair.value != VALUE && !is_left_by_destruction(world, &pair.key)
+        };
+        if let Some(pair) = response.get_kvs().iter().find(is_unexpected) {
             let key = pair.key.escape_ascii();
             world.report_violation(format!("a raw scan has returned the entry {key}"));
         }
         Ok::<(), Failure>(())
     };
     client.for_each_region(span, scan_rows).await;
+}
+
+/// Returns whether `stored_key` is that of a long value whose transaction began before a
+/// destruction of its row had ended.
+///
+/// `UnsafeDestroyRange` requires that nobody writes its range, and this test breaks that rule. Each
+/// store destroys at another index of the Raft log. So the leader may grant a new lock on a row
+/// whose old lock a follower still has. The new lock replaces the old one there, and nothing names
+/// the old long value any more. No store can tell it from a raw pair then.
+fn is_left_by_destruction(world: &World, stored_key: &[u8]) -> bool {
+    let Ok((encoded_row, start_ts)) = txn_types::Key::split_on_ts_for(stored_key) else {
+        return false;
+    };
+
+    let destroyed_until = world.destroyed_until.lock();
+    destroyed_until.iter().any(|(row, until)| {
+        start_ts.into_inner() <= *until && world.client.layout.region_key(*row) == encoded_row
+    })
 }
 
 async fn delete_range(world: &World, span: &Span) {
