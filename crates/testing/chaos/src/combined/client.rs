@@ -86,8 +86,24 @@ impl Client {
     }
 
     pub(super) async fn timestamp(&self) -> u64 {
+        self.last_timestamp_of(1).await
+    }
+
+    /// Returns a timestamp at which no transaction commits, for an ingest.
+    ///
+    /// Async commit and 1PC compute their commit timestamp by adding one to a timestamp in use, so
+    /// it often equals the next one from PD. An ingest at that timestamp would replace the write
+    /// record of the transaction, and leave its long value behind. Nobody uses the timestamps just
+    /// below this one.
+    pub(super) async fn unshared_timestamp(&self) -> u64 {
+        const BATCH_SIZE: u32 = 16;
+
+        self.last_timestamp_of(BATCH_SIZE).await
+    }
+
+    async fn last_timestamp_of(&self, count: u32) -> u64 {
         loop {
-            match self.pd.timestamp().await {
+            match self.pd.last_timestamp_of(count).await {
                 Ok(ts) => return ts,
                 Err(error) => self.note_failure("Tso", error.to_string()),
             }

@@ -109,10 +109,15 @@ impl Pd {
     }
 
     pub(super) async fn timestamp(&self) -> anyhow::Result<u64> {
+        self.last_timestamp_of(1).await
+    }
+
+    /// Allocates `count` consecutive timestamps, and returns the highest.
+    pub(super) async fn last_timestamp_of(&self, count: u32) -> anyhow::Result<u64> {
         self.attempt(async |client, header| {
             let mut request = TsoRequest::default();
             request.set_header(header);
-            request.set_count(1);
+            request.set_count(count);
 
             let (mut requests, mut responses) = client.tso_opt(option())?;
             requests.send((request, WriteFlags::default())).await?;

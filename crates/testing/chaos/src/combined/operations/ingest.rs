@@ -49,11 +49,12 @@ pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
     let table = world.client.layout.random_table(KeyMode::Txn, rng);
     let span = world.pick_span(table, rng);
 
-    let old = world.snapshot().await;
+    let _gc_hold = world.snapshot().await;
+    let old_ts = world.client.unshared_timestamp().await;
     overwrite(world, &span, rng).await;
 
     ranges::wipe(world, &span).await;
-    write_and_ingest(world, Operation::IngestOld, span, Some(old.ts), rng).await;
+    write_and_ingest(world, Operation::IngestOld, span, Some(old_ts), rng).await;
 }
 
 /// Gives rows of a span newer versions. The other clients reach only a few of them in that time, so
@@ -73,8 +74,11 @@ async fn write_and_ingest(
     rng: &mut StdRng,
 ) {
     let began = world.now();
-    let snapshot = world.snapshot().await;
-    let ts = old_ts.unwrap_or(snapshot.ts);
+    let _gc_hold = world.snapshot().await;
+    let ts = match old_ts {
+        Some(old_ts) => old_ts,
+        None => world.client.unshared_timestamp().await,
+    };
     let values = BTreeMap::from_iter(span.keys().map(|key| (key, world.small_value(rng))));
 
     let import = Import {
