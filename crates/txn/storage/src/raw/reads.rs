@@ -205,7 +205,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ) -> Option<Vec<RawKvPair>> {
         const KIND: CommandKind = CommandKind::RawScan;
 
-        if !(1..=INLINE_PAIRS_MAX).contains(&request.limit) {
+        if !(1..=INLINE_PAIRS_MAX).contains(&request.limit) || needs_confirmation::<F>(ctx) {
             return None;
         }
 
@@ -282,6 +282,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             }
             let fill_cache = !ctx.get_not_fill_cache();
             let region_id = ctx.get_region_id();
+            let follower_ctx = needs_confirmation::<F>(&ctx).then(|| ctx.clone());
 
             let ingest_mark = this.ingest_gate().mark();
             let snapshot = this.raw_snapshot(ctx, &tracker).await?;
@@ -296,14 +297,52 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 collect(&view, request, &mut budget, &mut pairs).await?;
             }
 
-            let may_be_long_value = |(key, _): &RawKvPair| user_key_in(Cf::Default, key).is_some();
             if is_during_ingest && pairs.iter().any(may_be_long_value) {
                 return Err(not_proposed(region_id, "an ingest is in progress"));
+            }
+            if let Some(ctx) = follower_ctx
+                && pairs.iter().any(may_be_long_value)
+            {
+                this.confirm_raw(ctx, cf, &pairs, &tracker).await?;
             }
 
             report::<F>(&snapshot, &pairs);
             Ok(pairs)
         })
+    }
+
+    /// Fails unless the pairs that may be long values are still raw pairs in a second snapshot.
+    ///
+    /// An ingest that the first snapshot has seen in part was committed by then. The second one
+    /// waits until this replica has applied every committed entry, so it has the write records.
+    async fn confirm_raw(
+        &self,
+        mut ctx: Context,
+        cf: Cf,
+        pairs: &[RawKvPair],
+        tracker: &TrackerHandle,
+    ) -> Result<()> {
+        let region_id = ctx.get_region_id();
+        ctx.set_stale_read(false);
+        ctx.set_replica_read(true);
+
+        let snapshot = self.raw_snapshot(ctx, tracker).await?;
+
+        for (index, pair) in pairs.iter().enumerate() {
+            if index % YIELD_LOOKUPS == YIELD_LOOKUPS - 1 {
+                yield_now().await;
+            }
+
+            let (key, _) = pair;
+            let view = self.raw_view(&snapshot, cf, false);
+            if may_be_long_value(pair) && view.get_with(key, |_| ())?.is_none() {
+                return Err(not_proposed(
+                    region_id,
+                    "the range has changed during the scan",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether a snapshot that was taken since `mark` may have the long values of an ingest
@@ -332,6 +371,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let now_secs = format::now_secs::<F>(self.scheduler.clock());
         RawView::new(snapshot, cf, now_secs, fill_cache)
     }
+}
+
+/// Returns whether a scan of API V1 may run on a follower. Only the leader's ingests pass the
+/// [gate](crate::txn::ingest_gate), so such a scan must find out by itself that it has met one.
+fn needs_confirmation<F: KvFormat>(ctx: &Context) -> bool {
+    Layout::of(F::TAG) == Layout::Mixed && (ctx.get_replica_read() || ctx.get_stale_read())
+}
+
+fn may_be_long_value((key, _): &RawKvPair) -> bool {
+    user_key_in(Cf::Default, key).is_some()
 }
 
 /// Adds the pairs of one range.
