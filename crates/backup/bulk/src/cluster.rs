@@ -114,11 +114,6 @@ impl Cluster {
         !may_have_tikv_store(&self.stores)
     }
 
-    /// A store that stages a file unchanged also confirms it.
-    pub(crate) fn stages_unchanged_files(&self) -> bool {
-        !may_have_tikv_store(&self.stores)
-    }
-
     /// A replica that lacks an ingested file gets a snapshot. TiKV panics instead.
     pub(crate) fn ingests_with_a_quorum(&self) -> bool {
         !may_have_tikv_store(&self.stores)

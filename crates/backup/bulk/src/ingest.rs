@@ -58,17 +58,6 @@ const UUID_BYTES: usize = 16;
 /// Stages the keys of a range on one store, with the given identity. Returns the files.
 pub(crate) type Stage<'a> = dyn Fn(&Channel, &SSTMeta, &KeyRange) -> Attempt<Vec<SSTMeta>> + 'a;
 
-/// Like [`Stage`], but returns `None` if the store declines the files.
-pub(crate) type TryStage<'a> =
-    dyn Fn(&Channel, &SSTMeta, &KeyRange) -> Attempt<Option<Vec<SSTMeta>>> + 'a;
-
-/// Whether the stores have taken the files of a range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acceptance {
-    Accepted,
-    Declined,
-}
-
 /// The files for one epoch of one region.
 struct Staged {
     /// Their uuid, region and epoch.
@@ -138,39 +127,24 @@ impl<'a> Loader<'a> {
     }
 
     pub(crate) fn load(&self, keys: Keys, range: &KeyRange, stage: &Stage<'_>) -> Result<()> {
-        let never_declined = |channel: &Channel, identity: &SSTMeta, part: &KeyRange| {
-            stage(channel, identity, part).map(Some)
-        };
-
-        self.try_load(keys, range, &never_declined).map(drop)
-    }
-
-    /// Stops at the first region of which a store declines the files.
-    pub(crate) fn try_load(
-        &self,
-        keys: Keys,
-        range: &KeyRange,
-        stage: &TryStage<'_>,
-    ) -> Result<Acceptance> {
         let mut rest = range.clone();
 
-        while let Some(end) = self.load_first_region(keys, &rest, stage)? {
+        loop {
+            let end = self.load_first_region(keys, &rest, stage)?;
             if end == rest.end {
-                return Ok(Acceptance::Accepted);
+                return Ok(());
             }
             rest.start = end;
         }
-        Ok(Acceptance::Declined)
     }
 
-    /// Loads the keys of `range` that are in the region of its start. Returns their end, or `None`
-    /// if a store declines.
+    /// Loads the keys of `range` that are in the region of its start, and returns their end.
     fn load_first_region(
         &self,
         keys: Keys,
         range: &KeyRange,
-        stage: &TryStage<'_>,
-    ) -> Result<Option<Vec<u8>>> {
+        stage: &Stage<'_>,
+    ) -> Result<Vec<u8>> {
         let session = self.session;
         let mut kept: Option<Staged> = None;
         let mut doubtful_ingests = 0;
@@ -182,19 +156,15 @@ impl<'a> Loader<'a> {
             }
 
             let staged = kept.get_or_insert_with(|| self.nothing_staged(&located));
-            match self.stage_on_replicas(&located, staged, stage) {
-                Ok(Acceptance::Accepted) => {}
-                Ok(Acceptance::Declined) => return Ok(None),
-                Err(failure) => {
-                    session.client().invalidate(&located);
-                    return Err(failure);
-                }
+            if let Err(failure) = self.stage_on_replicas(&located, staged, stage) {
+                session.client().invalidate(&located);
+                return Err(failure);
             }
 
             match self.ingest(&located, &staged.files) {
                 Ingest::Done => {
                     kept = None;
-                    Ok(Some(located.keys().end.clone()))
+                    Ok(located.keys().end.clone())
                 }
                 Ingest::Rejected(failure) => Err(failure),
                 Ingest::InDoubt(failure) => {
@@ -231,8 +201,8 @@ impl<'a> Loader<'a> {
         &self,
         located: &Located,
         staged: &mut Staged,
-        stage: &TryStage<'_>,
-    ) -> Attempt<Acceptance> {
+        stage: &Stage<'_>,
+    ) -> Attempt<()> {
         let left_out = self.left_out_of(located);
 
         for peer in located.region().get_peers() {
@@ -246,13 +216,10 @@ impl<'a> Loader<'a> {
             let result = self.session.on_store(store_id, call);
             self.record_reach(store_id, &result);
 
-            let Some(files) = result? else {
-                return Ok(Acceptance::Declined);
-            };
-            staged.files = files;
+            staged.files = result?;
             staged.complete.insert(store_id);
         }
-        Ok(Acceptance::Accepted)
+        Ok(())
     }
 
     fn record_reach<T>(&self, store_id: u64, result: &Attempt<T>) {

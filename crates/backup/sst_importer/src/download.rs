@@ -4,9 +4,7 @@
 
 use std::io::Write as _;
 
-use cluster_control::extension::Extension as _;
 use cluster_control::transfer::Frame;
-use cluster_control::{StageUnchanged, UnchangedOutcome};
 use engine_traits::KvEngine;
 use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -16,15 +14,11 @@ use raftstore::TempFile;
 
 use crate::error::{Error, Result};
 use crate::importer::Importer;
+use crate::rewrite;
 use crate::sst_builder::Target;
-use crate::{rewrite, unchanged};
 
-/// The result of a call that has not failed.
-pub(crate) enum Downloaded {
-    /// With the first and the last key of the staged file, or `None` if it has none.
-    Rewritten(Option<Range>),
-    Unchanged(UnchangedOutcome),
-}
+/// The first and the last key of the staged file, or `None` if it has none.
+pub(crate) type Downloaded = Option<Range>;
 
 impl<E: KvEngine> Importer<E> {
     pub(crate) async fn stage_download(self, request: DownloadRequest) -> Result<Downloaded> {
@@ -67,18 +61,9 @@ impl<E: KvEngine> Importer<E> {
         let sst = request.get_sst();
         let cipher = Cipher::new(request.get_cipher_info(), sst.get_cipher_iv())?;
 
-        if StageUnchanged::of(request).is_none() {
-            let target = self.admit_download(sst).await?;
-            let source = self.receive(&target, request, cipher, chunks).await?;
-            return rewrite::stage(&target, request, source.path()).map(Downloaded::Rewritten);
-        }
-
-        let target = self.admit(sst).await?;
-        if !self.is_range_empty(sst).await? {
-            return Ok(Downloaded::Unchanged(UnchangedOutcome::NeedsRewrite));
-        }
+        let target = self.admit_download(sst).await?;
         let source = self.receive(&target, request, cipher, chunks).await?;
-        unchanged::stage(&target, source).map(Downloaded::Unchanged)
+        rewrite::stage(&target, request, source.path())
     }
 
     /// Decrypts `chunks` into a temporary file.
@@ -115,9 +100,8 @@ impl<E: KvEngine> Importer<E> {
 pub(crate) fn response(staged: Result<Downloaded>) -> DownloadResponse {
     let mut response = DownloadResponse::default();
     match staged {
-        Ok(Downloaded::Rewritten(Some(range))) => response.set_range(range),
-        Ok(Downloaded::Rewritten(None)) => response.set_is_empty(true),
-        Ok(Downloaded::Unchanged(outcome)) => outcome.attach(&mut response),
+        Ok(Some(range)) => response.set_range(range),
+        Ok(None) => response.set_is_empty(true),
         Err(error) => {
             let details = response.mut_error();
             details.set_message(error.to_string());

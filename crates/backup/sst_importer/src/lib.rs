@@ -11,7 +11,6 @@ mod rewrite;
 mod service;
 mod sst_builder;
 mod txn_entries;
-mod unchanged;
 mod write;
 
 pub use importer::{Importer, ImporterParts, IngestGuard};

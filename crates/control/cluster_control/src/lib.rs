@@ -24,7 +24,6 @@ mod store;
 pub mod store_warnings;
 pub mod transfer;
 pub mod tso_pauses;
-mod unchanged;
 
 pub use digest::{Contents, Digest, DigestRequest, PartDigests};
 pub use discard::DISCARD;
@@ -37,7 +36,6 @@ pub use probe::{
 pub use recovery::{Replica, Replicas, Step, WireRegion};
 pub use rpc::{Error, Result};
 pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
-pub use unchanged::{StageUnchanged, UnchangedOutcome};
 
 /// The prefix of the names in PD's global configuration that record the last backup of a part
 /// of the cluster. It is followed by the kind of the keys, a slash and the name of that part.

@@ -14,10 +14,7 @@ use crate::extension::{Extension, LeaderPreferences, MemberHost, StoreProfile, U
 use crate::range_count::{Bounds, RangeCount};
 use crate::store::Envelope;
 use crate::store_warnings::StoreWarnings;
-use crate::{
-    DigestRequest, Floors, KeyspaceCreation, KeyspaceDefinition, PartDigests, Response,
-    StageUnchanged, UnchangedOutcome,
-};
+use crate::{DigestRequest, Floors, KeyspaceCreation, KeyspaceDefinition, PartDigests, Response};
 
 const RECORDINGS: &str = include_str!("../testdata/messages.json");
 
@@ -73,8 +70,6 @@ fn documents_in_kvproto_messages_keep_their_form_and_field_number() {
     assert_extension::<MemberHost>("member-host");
     assert_extension::<DigestRequest>("digest-request");
     assert_extension::<PartDigests>("part-digests");
-    assert_extension::<StageUnchanged>("stage-unchanged");
-    assert_extension::<UnchangedOutcome>("unchanged-outcome");
 
     for recorded in recordings("store-warnings") {
         let stats: StoreStats = carrier_of(20_170, &recorded);

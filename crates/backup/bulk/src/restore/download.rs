@@ -1,10 +1,7 @@
-//! Has a store stage the files of a backup: as they are, or cut to a range and with a new prefix
-//! and timestamp.
+//! Has a store stage the files of a backup, cut to a range and with a new prefix and timestamp.
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
-use cluster_control::extension::Extension as _;
 use cluster_control::transfer::{Frame, PUSH};
-use cluster_control::{StageUnchanged, UnchangedOutcome};
 use external_storage::ExternalStorage;
 use futures::SinkExt as _;
 use grpcio::{CallOption, Channel, WriteFlags};
@@ -15,7 +12,7 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 use super::zones::Rewrite;
 use crate::archive::Archive;
 use crate::error::{Attempt, Failure};
-use crate::ingest::{Acceptance, Loader, STAGING_TIME_MAX};
+use crate::ingest::{Loader, STAGING_TIME_MAX};
 use crate::keys::Keys;
 use crate::session::Session;
 use crate::{Error, KeyKind, Result};
@@ -26,64 +23,20 @@ pub(super) struct Download<'a> {
     pub(super) archive: &'a Archive,
     pub(super) files: &'a [File],
     pub(super) rewrite: &'a Rewrite,
-    /// The timestamp that the versions get in a rewrite.
+    /// The timestamp that the versions get.
     pub(super) ts: TimeStamp,
 }
 
 impl Download<'_> {
     /// Loads the keys that go to `range` of the target, with the new timestamp.
-    pub(super) fn load_rewritten(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
+    pub(super) fn load(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
         loader.load(self.keys, range, &|channel, identity, part| {
-            self.stage_rewritten(channel, identity, part)
+            self.stage(channel, identity, part)
         })
     }
 
-    /// Loads the files as they are, all of whose keys are in `range`. Falls back to a rewrite if
-    /// they span regions, or if a replica cannot take them.
-    pub(super) fn load_unchanged(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
-        let stage = |channel: &Channel, identity: &SSTMeta, part: &KeyRange| match part == range {
-            true => self.stage_unchanged(channel, identity, range),
-            false => Ok(None),
-        };
-
-        match loader.try_load(self.keys, range, &stage)? {
-            Acceptance::Accepted => Ok(()),
-            Acceptance::Declined => self.load_rewritten(loader, range),
-        }
-    }
-
-    /// Returns `None` if the store asks for a rewrite.
-    fn stage_unchanged(
-        &self,
-        channel: &Channel,
-        identity: &SSTMeta,
-        range: &KeyRange,
-    ) -> Attempt<Option<Vec<SSTMeta>>> {
-        let mut staged = Vec::new();
-
-        for file in self.files {
-            let mut request = self.request(file, identity, range);
-            StageUnchanged {}.attach(&mut request);
-
-            // An ingest requires both bounds to be in the region, which an exclusive end may not
-            // be. The store has checked the keys of the file, so the start can stand for both.
-            let mut sst = request.get_sst().clone();
-            let start = sst.get_range().get_start().to_vec();
-            sst.mut_range().set_end(start);
-            sst.set_end_key_exclusive(false);
-
-            let response = self.call(channel, request);
-            let response = response.map_err(|failure| failure.at(file.get_name()))?;
-            if UnchangedOutcome::of(&response) != Some(UnchangedOutcome::Staged) {
-                return Ok(None);
-            }
-            staged.push(sst);
-        }
-        Ok(Some(staged))
-    }
-
     /// Returns the files that have any keys for `range`.
-    fn stage_rewritten(
+    fn stage(
         &self,
         channel: &Channel,
         identity: &SSTMeta,

@@ -16,7 +16,6 @@ mod keyspaces;
 mod point;
 mod record;
 mod target;
-mod turns;
 mod zones;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,9 +58,6 @@ pub struct RestoreOptions {
     /// Restores keys under the keyspace ids that they had, whichever names those have in the
     /// target, and creates no keyspace. A backup that records no names needs this.
     pub keeps_keyspace_ids: bool,
-    /// Also rewrites the files of raw keys under API V1, so that they get the target's block size.
-    /// Those have no timestamps, and are otherwise ingested as they are, which is twice as fast.
-    pub rewrites_all_files: bool,
     /// Restores a time at which a log is incomplete for the keys of a range deletion or an ingest.
     /// Those may be out of date, and a warning names them. All others are exact.
     pub allows_gaps: bool,
@@ -395,7 +391,6 @@ impl<'a> Restore<'a> {
                 true => OtherKeys::beside(keys),
                 false => OtherKeys::None,
             },
-            rewrites_all_files: self.options.rewrites_all_files,
             renew: &|| self.renew(first_timestamps[0]),
         };
 

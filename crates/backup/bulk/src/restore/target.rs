@@ -2,8 +2,7 @@
 //!
 //! The unit is a segment of that backup. It is compared by its digest, and loaded from every backup
 //! back to the last one that has copied it whole. Each backup has its own timestamp, so the order
-//! of the loads does not matter. Raw keys of API V1 have no timestamps, so the files of their full
-//! backup may be ingested as they are, which spares their rewrite.
+//! of the loads does not matter.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +10,6 @@ use cluster_control::{Contents, DigestRequest};
 use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
 
 use super::download::Download;
-use super::turns::Turns;
 use super::zones::Rewrite;
 use crate::check::{OtherKeys, TotalsComparison, Verdict, mismatch};
 use crate::ingest::{Loader, REGION_BYTES};
@@ -61,10 +59,6 @@ impl Load<'_> {
             backup_index => (end.is_empty(), end, backup_index),
         }
     }
-
-    fn is_whole_file_of_full_backup(&self) -> bool {
-        self.backup_index == 0 && !self.rewrite.changes_keys() && self.target == self.group.range
-    }
 }
 
 pub(super) struct Target<'a> {
@@ -74,7 +68,6 @@ pub(super) struct Target<'a> {
     /// The section of the last backup.
     pub(super) section: &'a Section,
     pub(super) others: OtherKeys,
-    pub(super) rewrites_all_files: bool,
     pub(super) renew: &'a Renew<'a>,
 }
 
@@ -88,19 +81,9 @@ impl Target<'_> {
             loader.split_at(self.keys, &region_starts(&loads))?;
         }
 
-        let keeps_files = self.may_keep_files();
-        let turns = Turns::new(loads.iter().map(|load| &load.target).collect());
         let phase = Phase::of_loads("restore", self.renew);
 
-        let load_next = |_: &Load<'_>, bytes: &AtomicU64| {
-            let turn = turns.take_next();
-            let load = &loads[turn.index];
-
-            // A replica declines the files of the full backup once it has those of a later one.
-            if keeps_files {
-                turn.wait();
-            }
-
+        let load_one = |load: &Load<'_>, bytes: &AtomicU64| {
             let download = Download {
                 session: self.session,
                 keys: self.keys,
@@ -110,30 +93,17 @@ impl Target<'_> {
                 ts: timestamps[load.backup_index],
             };
 
-            match keeps_files && load.is_whole_file_of_full_backup() {
-                true => download.load_unchanged(&loader, &load.target)?,
-                false => download.load_rewritten(&loader, &load.target)?,
-            }
+            download.load(&loader, &load.target)?;
 
             bytes.fetch_add(load.bytes(), Ordering::Relaxed);
             Ok(())
         };
-        self.session.run_tasks(phase, &loads, load_next)?;
+        self.session.run_tasks(phase, &loads, load_one)?;
 
         if !loads.is_empty() {
             loader.until_writable(self.keys);
         }
         Ok(())
-    }
-
-    /// Returns whether the files of the full backup may be ingested as they are, as far as that
-    /// does not depend on the replica.
-    fn may_keep_files(&self) -> bool {
-        // A version with its old timestamp would appear in reads of the target's past.
-        !self.keys.have_versions()
-            && self.others == OtherKeys::None
-            && !self.rewrites_all_files
-            && self.session.cluster.stages_unchanged_files()
     }
 
     /// Fails if another load of `units` could replace a client's write. `own_timestamps` are those

@@ -215,7 +215,7 @@ pub(crate) struct RestoreArgs {
     /// Keep the keyspace id of each key, whichever name it has in this cluster
     #[arg(long, conflicts_with = "from_keyspace")]
     pub(crate) keep_keyspace_ids: bool,
-    /// Also rewrite the files of raw keys under API V1; all other pairs always get new timestamps
+    /// Has no effect, because every restore gives its pairs new timestamps
     #[arg(long)]
     pub(crate) new_timestamps: bool,
     /// Give up all unfinished restores; the data that they have loaded stays

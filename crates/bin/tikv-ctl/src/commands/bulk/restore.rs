@@ -34,7 +34,6 @@ pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Outpu
     options.skips_verification = args.skip_verify;
     options.source_keyspace.clone_from(&args.from_keyspace);
     options.keeps_keyspace_ids = args.keep_keyspace_ids;
-    options.rewrites_all_files = args.new_timestamps;
     options.allows_gaps = args.allow_gaps;
 
     if let Some(time) = &args.to_time {
