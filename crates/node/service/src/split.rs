@@ -24,17 +24,26 @@ pub(crate) fn future_split<E: Engine, L: LockManager, F: KvFormat>(
     let old = Some(req.take_split_key()).filter(|key| !key.is_empty());
     let is_raw = req.get_is_raw_kv();
     let of_region = |key: Vec<u8>| match is_raw {
-        true => F::encode_raw_key(&key, None),
-        false => Key::from_raw(&key),
+        true => storage.raw_split_key(&key),
+        false => storage.txn_split_key(&key),
     };
+
     let keys = req.take_split_keys().into_iter().chain(old);
-    let keys = keys.map(of_region).collect();
-    let split = storage.engine().split_region(req.take_context(), keys);
+    let keys: storage::Result<Vec<Key>> = keys.map(of_region).collect();
+    let split = keys.map(|keys| storage.engine().split_region(req.take_context(), keys));
+
     async move {
+        let regions = match split {
+            Ok(split) => split.await.map_err(storage::Error::from),
+            Err(error) => Err(error),
+        };
+
         respond(
             region_id,
-            split.await.map_err(storage::Error::from),
-            |resp: &mut SplitRegionResponse, regions| resp.set_regions(regions.into()),
+            regions,
+            |resp: &mut SplitRegionResponse, regions| {
+                resp.set_regions(regions.into());
+            },
         )
     }
 }

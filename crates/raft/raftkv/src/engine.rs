@@ -17,9 +17,9 @@ use kv::{
     Engine, Error, RegionBounds, RegionSnapshot, Result, SnapshotContext, Subscribed, WriteData,
     WriteEvent, region_error,
 };
-use kvproto::kvrpcpb;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, SplitRequest};
+use kvproto::{errorpb, kvrpcpb};
 use liveness::Liveness;
 use parking_lot::Mutex;
 use raftstore::{
@@ -27,7 +27,7 @@ use raftstore::{
     WriteCommand,
 };
 use runtime::{Clock, Instant, ShutdownTrigger, Spawner, Timer};
-use txn_types::{Key, TimeStamp};
+use txn_types::{Key, TimeStamp, split_keys};
 
 use crate::commands::{Command, CommandQueue, queue_full};
 use crate::environment::{SplitIds, Transport};
@@ -151,6 +151,8 @@ pub(crate) struct Inner<E> {
     pub(crate) destroy: Arc<DestroyQueue>,
     pub(crate) quota: Arc<WriteQuota>,
     pub(crate) max_write_bytes: AtomicUsize,
+    /// The maximum bytes of an encoded split key that a client or PD has chosen.
+    pub(crate) split_key_bytes_max: AtomicUsize,
     pub(crate) store_id: u64,
     pub(crate) meta: Arc<StoreMeta>,
     pub(crate) split_ids: Arc<dyn SplitIds>,
@@ -295,6 +297,55 @@ impl<E: KvEngine> RaftEngine<E> {
             .commands
             .submit(Command::Administer(region_id, Box::new(command)), 0);
         response.map(|result| result.unwrap_or_else(|_| Err(undetermined())))
+    }
+
+    /// Splits a region at `keys`, of which each may have `key_bytes_max`.
+    pub(crate) fn split_at(
+        &self,
+        ctx: kvrpcpb::Context,
+        mut keys: Vec<Key>,
+        key_bytes_max: usize,
+    ) -> impl Future<Output = Result<Vec<Region>>> + Send + 'static + use<E> {
+        let engine = self.clone();
+        let region =
+            self.read_via_peer(SnapshotContext::new(ctx.clone()), |_, view| Ok(view.region));
+        async move {
+            let region = region.await?;
+
+            split_keys::check(keys.iter().map(Key::as_encoded), key_bytes_max)
+                .map_err(|exceeded| split_too_large(region.get_id(), exceeded))?;
+
+            for key in &mut keys {
+                check_key(&region, key.as_encoded())?;
+
+                let boundary = round_to_boundary(&engine.inner.engine, key.as_encoded())?;
+                *key = Key::from_encoded_slice(boundary);
+            }
+
+            keys.sort();
+            keys.dedup();
+
+            // A rounded key precedes a region that an earlier release began among versions.
+            keys.retain(|key| key.as_encoded() > region.get_start_key());
+            if keys.is_empty() {
+                return Ok(vec![region]);
+            }
+            let ids = engine.inner.split_ids.allocate(&region, keys.len());
+            let ids = ids.await?;
+            let mut request = AdminRequest::default();
+            request.set_cmd_type(AdminCmdType::BatchSplit);
+            // With sequential inserts the rightmost part stays hot. It keeps the region id, so
+            // clients do not have to look up a new region for it.
+            request.mut_splits().set_right_derive(true);
+            for (key, ids) in keys.into_iter().zip(ids) {
+                let mut split = SplitRequest::default();
+                split.set_split_key(key.into_encoded());
+                split.set_new_region_id(ids.region_id);
+                split.set_new_peer_ids(ids.peer_ids);
+                request.mut_splits().mut_requests().push(split);
+            }
+            engine.administer(ctx, request).await
+        }
     }
 
     /// Tries a lease read on the caller's thread. Returns `None` unless the region's leader is on
@@ -617,45 +668,11 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
     fn split_region(
         &self,
         ctx: kvrpcpb::Context,
-        mut keys: Vec<Key>,
+        keys: Vec<Key>,
     ) -> impl Future<Output = Result<Vec<Region>>> + Send + 'static + use<E> {
-        let engine = self.clone();
-        let region =
-            self.read_via_peer(SnapshotContext::new(ctx.clone()), |_, view| Ok(view.region));
-        async move {
-            let region = region.await?;
+        let key_bytes_max = self.inner.split_key_bytes_max.load(Ordering::Relaxed);
 
-            for key in &mut keys {
-                check_key(&region, key.as_encoded())?;
-
-                let boundary = round_to_boundary(&engine.inner.engine, key.as_encoded())?;
-                *key = Key::from_encoded_slice(boundary);
-            }
-
-            keys.sort();
-            keys.dedup();
-
-            // A rounded key precedes a region that an earlier release began among versions.
-            keys.retain(|key| key.as_encoded() > region.get_start_key());
-            if keys.is_empty() {
-                return Ok(vec![region]);
-            }
-            let ids = engine.inner.split_ids.allocate(&region, keys.len());
-            let ids = ids.await?;
-            let mut request = AdminRequest::default();
-            request.set_cmd_type(AdminCmdType::BatchSplit);
-            // With sequential inserts the rightmost part stays hot. It keeps the region id, so
-            // clients do not have to look up a new region for it.
-            request.mut_splits().set_right_derive(true);
-            for (key, ids) in keys.into_iter().zip(ids) {
-                let mut split = SplitRequest::default();
-                split.set_split_key(key.into_encoded());
-                split.set_new_region_id(ids.region_id);
-                split.set_new_peer_ids(ids.peer_ids);
-                request.mut_splits().mut_requests().push(split);
-            }
-            engine.administer(ctx, request).await
-        }
+        self.split_at(ctx, keys, key_bytes_max)
     }
 
     fn store_snapshot(&self) -> Self::Snap {
@@ -682,6 +699,15 @@ impl Reply for AdminReply {
         });
         drop(self.0.send(changed.map_err(Error::from)));
     }
+}
+
+/// Returns `RaftEntryTooLarge`, the region error that clients do not retry. BR responds to it with
+/// smaller batches of keys.
+fn split_too_large(region_id: u64, exceeded: split_keys::LimitExceeded) -> Error {
+    let mut error = errorpb::Error::default();
+    error.set_message(exceeded.to_string());
+    error.mut_raft_entry_too_large().set_region_id(region_id);
+    error.into()
 }
 
 fn undetermined() -> Error {

@@ -148,6 +148,15 @@ impl<E: KvEngine> RaftEngine<E> {
         quota.set_max_bytes(max_pending_bytes.max(max_write_bytes));
     }
 
+    /// Limits split keys to those that a client could write under this `storage.max-key-size`.
+    pub fn set_max_key_size(&self, max_key_size: usize) {
+        // Split keys arrive encoded, and under API V2 the setting applies before the encoding.
+        let encoded_bytes_max = codec::bytes::encoded_len(max_key_size);
+
+        let limit = &self.inner.split_key_bytes_max;
+        limit.store(encoded_bytes_max, Ordering::Relaxed);
+    }
+
     /// Sets the thresholds for automatic splits.
     pub fn set_split_config(&self, config: SplitConfig) {
         *self.inner.split.lock() = config;

@@ -114,6 +114,7 @@ impl<E: KvEngine> RaftEngine<E> {
             destroy,
             quota: WriteQuota::new(options.max_pending_bytes),
             max_write_bytes: shared.config.entry_max_bytes.into(),
+            split_key_bytes_max: txn_types::split_keys::KEY_BYTES_MAX.into(),
             store_id: options.store_id,
             meta,
             split_ids: options.split_ids,

@@ -25,6 +25,7 @@ mod raw;
 mod read_index;
 mod read_pool;
 mod reads;
+mod split_keys;
 mod statistics;
 mod storage;
 mod stored_ranges;

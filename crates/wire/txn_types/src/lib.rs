@@ -15,6 +15,7 @@ mod range_set;
 mod read_limit;
 pub mod reserved;
 mod scan;
+pub mod split_keys;
 mod timestamp;
 mod write;
 

@@ -189,12 +189,16 @@ fn follow_storage_settings<F: KvFormat>(
     node: &NodeContext,
     storage: &Storage<RaftEngine<RocksEngine>, Detector, F>,
 ) {
+    let max_key_size = node.controller.config().storage().max_key_size;
+    storage.engine().set_max_key_size(max_key_size.0 as usize);
+
     let changed = storage.clone();
     node.controller.subscribe_prefix("storage.", move |config| {
         let bounds = config.local_engine();
         let regions = changed.engine();
 
         regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
+        regions.set_max_key_size(config.storage().max_key_size.0 as usize);
         changed.reconfigure(&config.storage());
     });
 

@@ -389,6 +389,23 @@ fn check_leader_confirms_no_region_without_replication() {
 }
 
 #[test]
+fn split_key_beyond_max_key_size_is_rejected_for_good() {
+    let fixture = Fixture::new();
+
+    for is_raw_kv in [false, true] {
+        let mut request = SplitRegionRequest::default();
+        request.set_context(fixture.context());
+        request.mut_split_keys().push(vec![b'k'; (64 << 10) + 1]);
+        request.set_is_raw_kv(is_raw_kv);
+
+        let response = fixture.client.split_region(&request).unwrap();
+
+        let error = response.get_region_error();
+        assert!(error.has_raft_entry_too_large(), "{response:?}");
+    }
+}
+
+#[test]
 fn split_without_replication_returns_the_same_region() {
     let fixture = Fixture::new();
     for is_raw_kv in [false, true] {

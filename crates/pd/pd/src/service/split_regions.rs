@@ -9,6 +9,7 @@ use kvproto::pdpb::{
     SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse, SplitRegionsRequest,
     SplitRegionsResponse,
 };
+use pd_core::regions::check_split_limits;
 use pd_core::state::PdState;
 use placement::Reason;
 
@@ -62,6 +63,8 @@ impl Service {
         shared.cluster.read_regions(|_| Ok(())).await?;
         // The first region begins at the empty key.
         let keys: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).collect();
+        check_split_limits(&keys)?;
+
         let until = shared.runtime.clock.now() + WAIT_MAX;
         loop {
             let missing = shared.cluster.read(|state| missing(state, &keys));

@@ -2,14 +2,15 @@
 
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
-use grpcio::WriteFlags;
+use grpcio::{RpcStatusCode, WriteFlags};
 use kvproto::eraftpb::ConfChangeType;
 use kvproto::metapb::{Peer, PeerRole, Region};
 use kvproto::pdpb::{self, ErrorType, OperatorStatus};
 use test_support::streams;
+use txn_types::split_keys::{COUNT_MAX, KEY_BYTES_MAX};
 
 use crate::client::eventually;
-use crate::world::{World, region, store};
+use crate::world::{World, failure, region, store};
 
 /// Executes an operator step as a store would, without data. A repeated step is stale and is
 /// ignored.
@@ -237,6 +238,41 @@ fn operators_can_be_created_and_cancelled() {
         (done.get_finished_percentage(), done.get_regions_id()),
         (100, [2].as_slice())
     );
+}
+
+#[test]
+fn split_beyond_a_limit_is_rejected_at_every_door() {
+    let world = World::bootstrapped();
+    let long_key = vec![vec![b'k'; KEY_BYTES_MAX + 1]];
+    let many_keys: Vec<Vec<u8>> = (0..=COUNT_MAX)
+        .map(|number| number.to_be_bytes().to_vec())
+        .collect();
+
+    for (keys, limit) in [(long_key, KEY_BYTES_MAX), (many_keys, COUNT_MAX)] {
+        let limit = limit.to_string();
+        let hex_keys: Vec<String> = keys.iter().map(hex::encode).collect();
+
+        let request = request!(
+            world,
+            pdpb::SplitRegionsRequest,
+            set_split_keys(keys.into())
+        );
+        let (code, text) = failure(world.pd.split_regions(&request));
+        assert_eq!(code, RpcStatusCode::INVALID_ARGUMENT);
+        assert!(text.contains(&limit), "{text}");
+
+        let split = serde_json::json!({ "split_keys": hex_keys });
+        let operator =
+            serde_json::json!({ "name": "split-region", "region_id": 2, "keys": hex_keys });
+        for (path, body) in [
+            ("/pd/api/v1/regions/split", split),
+            ("/pd/api/v1/operators", operator),
+        ] {
+            let (status, text) = world.http("POST", path, &body.to_string());
+            assert_eq!(status, 400, "{path}: {text}");
+            assert!(text.contains(&limit), "{path}: {text}");
+        }
+    }
 }
 
 #[test]

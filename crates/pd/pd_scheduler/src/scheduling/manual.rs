@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kvproto_messages::metapb;
 use pd_core::Cluster;
-use pd_core::regions::before_end;
+use pd_core::regions::{before_end, check_split_limits};
 use placement::{
     ClusterView, IndexedView, Operator, Operators, Reason, Region, Step, StoreState,
     transfer_leader,
@@ -42,6 +42,7 @@ impl Scheduler {
     ) -> Result<()> {
         let region_id = request.region_id;
         let split_keys = request.split_keys()?;
+        check_split_limits(&split_keys)?;
 
         cluster.regions_loaded().await?;
         let region = cluster

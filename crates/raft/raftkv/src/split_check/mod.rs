@@ -22,11 +22,12 @@ use engine_traits::{Cf, KvEngine};
 use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
-use kv::{Engine as _, region_error};
+use kv::region_error;
 use kvproto::metapb::Region;
 use parking_lot::Mutex;
 use runtime::{Shutdown, Timer};
 use txn_types::Key;
+use txn_types::split_keys::KEY_BYTES_MAX;
 
 use self::split_keys::Amount;
 pub(crate) use self::split_keys::round_to_boundary;
@@ -242,7 +243,11 @@ async fn split<E: KvEngine>(
     let region_id = view.region().get_id();
     tracing::info!(region_id, parts = keys.len() + 1, "splitting region");
     let keys = keys.into_iter().map(Key::from_encoded).collect();
-    engine.split_region(view.context(), keys).await.map(drop)
+
+    // These keys are stored, so they passed `storage.max-key-size` when they were written. If that
+    // has been lowered since, their region must still be able to split.
+    let split = engine.split_at(view.context(), keys, KEY_BYTES_MAX);
+    split.await.map(drop)
 }
 
 fn estimate(engine: &impl KvEngine, region: &Region) -> Amount {

@@ -6,6 +6,7 @@ use codec::bytes::encoded_prefix_len;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, Iterable};
 use kvproto::metapb::Region;
 use txn_types::KeyRange;
+use txn_types::split_keys::KEY_BYTES_MAX;
 
 use super::Limits;
 
@@ -129,7 +130,9 @@ fn scan(
         }
         // As in TiKV, only MVCC versions count as keys. Raw data is split by its size.
         let keys = u64::from(!from_data);
-        if !visit(begins.then_some(key), Amount { bytes, keys }) {
+        // An ingested file may have longer keys than a client can write.
+        let is_candidate = begins && key.len() <= KEY_BYTES_MAX;
+        if !visit(is_candidate.then_some(key), Amount { bytes, keys }) {
             return Ok(());
         }
         next.next()?;

@@ -156,3 +156,28 @@ fn split_keys_among_the_versions_of_a_key_are_rounded_down_to_it() {
     let expected: [&[u8]; 3] = [b"", user_key.as_encoded(), raw_key.as_encoded()];
     assert_eq!(starts, expected);
 }
+
+#[test]
+fn split_beyond_a_limit_is_rejected_and_names_it() {
+    let (stepper, network) = three();
+    let region = lead(&stepper, &network, 1, "a");
+    let engine = network.engine(1);
+    engine.set_max_key_size(16);
+    let split = |keys| stepper.block_on(engine.split_region(context(&region, 1), keys));
+
+    let long_key = vec![Key::from_raw(&[b'k'; 24])];
+    let numbers = 0..=txn_types::split_keys::COUNT_MAX;
+    let many_keys: Vec<Key> = numbers.map(|number| encoded(&number.to_string())).collect();
+
+    for (keys, limit) in [(long_key, "storage.max-key-size"), (many_keys, "10240")] {
+        let Err(Error::Region(error)) = split(keys) else {
+            panic!("a split beyond {limit} got no region error");
+        };
+        assert!(error.has_raft_entry_too_large(), "{error:?}");
+        assert!(error.get_message().contains(limit), "{error:?}");
+    }
+
+    // The epoch is unchanged, or this split would fail.
+    let parts = split(vec![Key::from_raw(&[b'k'; 16])]).unwrap();
+    assert_eq!(parts.len(), 2);
+}
