@@ -44,7 +44,7 @@ pub use gc::GcConfig;
 pub use load::Loaded;
 pub use load_split::LoadSplitConfig;
 pub use log::{LogConfig, LogFileConfig};
-pub use memory::MemoryPlan;
+pub use memory::{MemoryPlan, MemoryQuotas};
 pub use placement::{EmbeddedEtcdConfig, EmbeddedPdConfig, PdConfig};
 pub use read_pool::{ReadPoolConfig, UnifiedReadPoolConfig};
 pub use regions::CoprocessorConfig;

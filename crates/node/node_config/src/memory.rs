@@ -1,21 +1,27 @@
 //! Derives the memory budget of each component from `memory-usage-limit`.
 //!
-//! A base amount for the process is subtracted first: code, threads, request indexes, the embedded
-//! PD. The rest is divided in 32nds, and a component with its own configuration key uses that value
-//! instead. The budgets never add up to more than the limit unless those keys say so, in which case
-//! startup logs a warning. The budgets of in-memory locks and lock waiters never exceed their
-//! share: their keys can only lower them. Memory is allocated on demand, so an idle node stays far
-//! below its plan.
+//! A base amount for the process is subtracted first: code, threads, request indexes, PD's
+//! metadata. The rest is divided in 32nds, and a component with its own configuration key uses that
+//! value instead. The budgets never add up to more than the limit unless those keys say so, in
+//! which case startup logs a warning. The budgets of in-memory locks and lock waiters never exceed
+//! their share: their keys can only lower them. Memory is allocated on demand, so an idle node
+//! stays far below its plan.
+//!
+//! PD, the HTTP API, feeds and links have no budget of their own here. They borrow from the block
+//! cache: see [`MemoryQuotas`].
 //!
 //! One budget has no key: incoming requests. A message cannot be rejected before gRPC has received
 //! all of it, and gRPC's own quota cancels unrelated streams. The backlog of requests that cannot
 //! start at once is bounded by the quota for requests in flight; the bytes that gRPC is receiving
 //! at any moment are not bounded.
 
+mod quotas;
+
 use std::fmt::Write as _;
 
 use online_config::ReadableSize;
 
+pub use self::quotas::MemoryQuotas;
 use super::{Config, Problem};
 use crate::sys;
 
@@ -35,11 +41,12 @@ const REQUESTS: u64 = 3;
 const LOCKS: u64 = 1;
 /// The Raft entries that followers have not applied yet.
 const RAFT_BACKLOG: u64 = 1;
-// Requests that finish transactions may exceed the request quota by an eighth; that also comes out
-// of the unassigned remainder.
+/// The cache of recent Raft entries, which takes at most half of this. Requests that finish
+/// transactions exceed the request quota into the other half.
+const ENTRY_CACHE: u64 = 1;
 const _: () = assert!(
-    BLOCK_CACHE + MEMTABLES + INCOMING + REQUESTS + LOCKS + RAFT_BACKLOG < SHARES,
-    "some memory must remain for untracked allocations"
+    BLOCK_CACHE + MEMTABLES + INCOMING + REQUESTS + LOCKS + RAFT_BACKLOG + ENTRY_CACHE == SHARES,
+    "the shares must add up to the whole"
 );
 const _: () = assert!(
     REQUESTS < INCOMING,
@@ -58,6 +65,8 @@ const PENDING_WRITES_MAX: u64 = 100 << 20;
 const RAFT_BACKLOG_MIN: u64 = 64 << 20;
 /// A longer backlog only delays a follower that is to become leader.
 const RAFT_BACKLOG_MAX: u64 = 1 << 30;
+/// The smallest cache of recent Raft entries: see [`Config::entry_cache_bytes`].
+const ENTRY_CACHE_MIN: u64 = 32 << 20;
 
 /// The effective memory budgets, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +90,8 @@ pub struct MemoryPlan {
     /// `pessimistic-txn.wait-memory-limit`, capped by its share of the limit. It applies once to
     /// lock waiters and once to the deadlock detector's wait-for graph.
     pub lock_waits: u64,
+    /// The cache of recent Raft entries, and the entries that followers have not applied yet.
+    pub replication: u64,
 }
 
 impl MemoryPlan {
@@ -98,9 +109,19 @@ impl MemoryPlan {
         let requests = part(REQUESTS).max(storage.max_write_size.0.saturating_mul(2));
         let requests = set_or(storage.memory_quota, requests);
         let locks = &config.pessimistic_txn;
+
+        // Under a small limit, the minimums of replication exceed its shares, and the block cache
+        // gives up the difference. Below about 450 MiB too little of the cache would remain, so
+        // the plan no longer covers a follower with a full backlog.
+        let entry_cache = (limit / 64).max(ENTRY_CACHE_MIN);
+        let replication = (raft_backlog(limit) + entry_cache).min(rest / 4);
+        let shortfall = replication.saturating_sub(part(RAFT_BACKLOG + ENTRY_CACHE));
+        let block_cache = part(BLOCK_CACHE).saturating_sub(shortfall);
+
         MemoryPlan {
             limit,
-            block_cache: set_or(config.storage.block_cache.capacity, part(BLOCK_CACHE)),
+            replication,
+            block_cache: set_or(config.storage.block_cache.capacity, block_cache),
             write_buffers: set_or(
                 config.rocksdb.engine.write_buffer_limit,
                 part(MEMTABLES).min(MEMTABLES_MAX),
@@ -117,11 +138,9 @@ impl MemoryPlan {
         }
     }
 
-    /// Returns the budget for the Raft entries that followers have not applied yet. It is not part
-    /// of the total: above its minimum, it comes out of the unassigned remainder.
+    /// Returns the budget for the Raft entries that followers have not applied yet.
     pub fn raft_backlog(&self) -> u64 {
-        let share = self.limit.saturating_sub(BASE) / SHARES * RAFT_BACKLOG;
-        share.clamp(RAFT_BACKLOG_MIN, RAFT_BACKLOG_MAX)
+        raft_backlog(self.limit)
     }
 
     /// Returns the sum of all budgets and the base amount.
@@ -135,10 +154,16 @@ impl MemoryPlan {
             self.memory_locks,
             self.lock_waits,
             self.lock_waits,
+            self.replication,
         ]
         .into_iter()
         .fold(0, u64::saturating_add)
     }
+}
+
+fn raft_backlog(limit: u64) -> u64 {
+    let share = limit.saturating_sub(BASE) / SHARES * RAFT_BACKLOG;
+    share.clamp(RAFT_BACKLOG_MIN, RAFT_BACKLOG_MAX)
 }
 
 /// Rejects a limit that is too small.
@@ -166,7 +191,7 @@ pub(crate) fn table() -> String {
          incoming messages | `storage.memory-quota` | of which \
          `storage.scheduler-pending-write-threshold` | `pessimistic-txn.in-memory-instance-size-limit` | \
          `pessimistic-txn.wait-memory-limit`, twice |\n|---|---|---|---|---|---|---|---|\n\
-         | share of the rest | {BLOCK_CACHE}/{SHARES} | {MEMTABLES}/{SHARES}, at most {} | \
+         | share of the rest | at most {BLOCK_CACHE}/{SHARES} | {MEMTABLES}/{SHARES}, at most {} | \
          {INCOMING}/{SHARES} | {REQUESTS}/{SHARES}, at least twice `storage.max-write-size` | half, at most {} \
          | at most {LOCKS}/{} | at most {LOCKS}/{} |\n",
         ReadableSize(BASE),

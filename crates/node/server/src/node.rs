@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use data_dir::{ClusterFile, DataDir, Identity, check_nothing_is_missing};
 use futures::executor::block_on;
 use kv::OnFatal;
-use node_config::{Config, ConfigController};
+use node_config::{Config, ConfigController, MemoryQuotas};
 use runtime::Runtime;
 use security::Security;
 use store_tasks::{NodeContext, ShutdownSequence};
@@ -216,6 +216,7 @@ impl Process {
         let context = NodeContext {
             runtime: Runtime::system("node", threads).map_err(Error::Thread)?,
             security,
+            memory: MemoryQuotas::new(&config),
             controller: Arc::new(ConfigController::new(config, config_file)),
             cluster_file: Arc::new(ClusterFile::new(data_dir.path())),
             shutdown: ShutdownSequence::default(),

@@ -8,7 +8,7 @@ use data_dir::{ClusterFile, DataDir, Identity};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::future::select;
-use node_config::{Config, ConfigController};
+use node_config::{Config, ConfigController, MemoryQuotas};
 use pd_client::{PdClient, RpcClient};
 use raftkv::RaftEngine;
 use runtime::{JoinHandle, Runtime, Shutdown};
@@ -25,6 +25,8 @@ pub struct NodeContext {
     pub security: Security,
     /// The current configuration, and the subscriptions to its changes.
     pub controller: Arc<ConfigController>,
+    /// The memory quota of each component.
+    pub memory: MemoryQuotas,
     /// What the store remembers of its cluster.
     pub cluster_file: Arc<ClusterFile>,
     /// The steps that stop all that has started.

@@ -3,6 +3,8 @@
 //! Opening a database or a log replaces some of its files. So all are verified before the first is
 //! opened, and an operator can still put a damaged file back.
 
+mod block_cache;
+
 use std::sync::atomic::Ordering;
 
 use cluster_control::Floors;
@@ -67,6 +69,7 @@ pub(super) async fn open_kv_engine(startup: &Startup<'_>) -> Result<RocksEngine>
 
     let engine = open_rocksdb(startup)?;
     follow_engine_settings(&node.controller, &engine);
+    block_cache::lend_to_quotas(node, &engine);
     check_data(startup, &engine)?;
 
     // A recovery of PD asks for the stored timestamps, also while this start waits for PD.
@@ -104,13 +107,8 @@ fn open_rocksdb(startup: &Startup<'_>) -> Result<RocksEngine> {
     )?)
 }
 
-/// Makes the block cache and the background jobs of `engine` follow online changes.
+/// Makes the background jobs of `engine` follow online changes.
 fn follow_engine_settings(controller: &ConfigController, engine: &RocksEngine) {
-    let cache = engine.block_cache();
-    controller.subscribe(&["storage.block-cache.capacity"], move |config| {
-        cache.set_capacity(config.memory_plan().block_cache);
-    });
-
     let engine = engine.clone();
     controller.subscribe(&["rocksdb.max-background-jobs"], move |config| {
         if let Err(error) = engine.set_background_jobs(config.kv_engine().max_background_jobs) {

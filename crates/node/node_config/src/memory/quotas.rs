@@ -1,0 +1,176 @@
+//! The tree of memory quotas of a server: all memory whose amount its clients and peers decide.
+//!
+//! ```text
+//! process
+//! ├── requests          the store's requests and unread responses
+//! ├── pd                the embedded PD
+//! ├── links             Raft messages that are being received
+//! └── http-and-feeds
+//!     ├── http-api
+//!     └── feeds
+//! ```
+//!
+//! Only `requests` has a budget in the [`MemoryPlan`]. The other quotas are nearly empty on most
+//! servers, and budgets for their peaks would leave a small server no block cache. So they borrow
+//! from the block cache, which shrinks while they are in use.
+
+use runtime::quota::Quota;
+
+use super::MemoryPlan;
+use crate::Config;
+
+const MIB: u64 = 1 << 20;
+
+/// The block cache keeps this fraction of its capacity, for index and filter blocks.
+const KEPT_CACHE_DIVISOR: u64 = 8;
+/// The block cache shrinks in steps of this size, so that it is not resized all the time.
+const CACHE_STEP: u64 = 4 * MIB;
+
+/// Three of PD's largest messages.
+const PD_MIN: u64 = 48 * MIB;
+/// The largest request body with its decoded form and its response.
+const HTTP_API_MIN: u64 = 80 * MIB;
+/// More than the entries that one other store may have in flight.
+const LINKS_MIN: u64 = 64 * MIB;
+/// What PD, the HTTP API and feeds together leave to links: two of the largest Raft entries.
+const LINKS_GUARANTEED: u64 = 16 * MIB;
+
+/// The quotas of a server's components. Clones share the quotas.
+#[derive(Clone, Debug)]
+pub struct MemoryQuotas {
+    /// The ancestor of all the others.
+    pub root: Quota,
+    /// The store's requests in flight, and the responses that clients have not read.
+    pub requests: Quota,
+    /// The embedded PD.
+    pub pd: Quota,
+    /// The HTTP API.
+    pub http_api: Quota,
+    /// Change feeds and log backup.
+    pub feeds: Quota,
+    /// The links from other stores.
+    pub links: Quota,
+}
+
+impl MemoryQuotas {
+    /// Creates the quotas of a server with this configuration.
+    pub fn new(config: &Config) -> MemoryQuotas {
+        let plan = config.memory_plan();
+        let pd = (plan.limit / 32).max(PD_MIN);
+        let links = (plan.limit / 32).max(LINKS_MIN);
+        let http_api = (plan.limit / 8).max(HTTP_API_MIN);
+        let feeds = config.effective_cdc().sink_memory_quota.0;
+
+        // Slow watchers and HTTP clients must not take the memory that the cluster itself needs.
+        let http_and_feeds = borrowable_bytes(config)
+            .saturating_sub(pd + LINKS_GUARANTEED)
+            .max(http_api);
+
+        let root = Quota::root("process", root_capacity(config));
+        let http_and_feeds = root.child("http-and-feeds", to_usize(http_and_feeds));
+
+        MemoryQuotas {
+            requests: root.child("requests", to_usize(plan.requests)),
+            pd: root.child("pd", to_usize(pd)),
+            links: root.child("links", to_usize(links)),
+            http_api: http_and_feeds.child("http-api", to_usize(http_api)),
+            feeds: http_and_feeds.child("feeds", to_usize(feeds)),
+            root,
+        }
+    }
+
+    /// Makes the root follow an online change of `storage.memory-quota`. The storage itself resizes
+    /// `requests`.
+    pub fn reconfigure(&self, config: &Config) {
+        self.root.set_capacity(root_capacity(config));
+    }
+
+    /// Returns the capacity that the block cache may have now, out of its `planned_bytes`.
+    pub fn block_cache_capacity(&self, planned_bytes: u64) -> u64 {
+        let borrowed = self.root.used().saturating_sub(self.requests.capacity());
+        let borrowed = (borrowed as u64).next_multiple_of(CACHE_STEP);
+
+        let kept = planned_bytes / KEPT_CACHE_DIVISOR;
+        planned_bytes.saturating_sub(borrowed).max(kept)
+    }
+}
+
+fn root_capacity(config: &Config) -> usize {
+    let requests = config.memory_plan().requests;
+    to_usize(requests.saturating_add(borrowable_bytes(config)))
+}
+
+/// Returns the memory that all quotas except `requests` may hold together.
+fn borrowable_bytes(config: &Config) -> u64 {
+    // An operator who sets a small block cache does not mean to starve PD, so this starts from the
+    // derived size.
+    let mut derived = config.clone();
+    derived.storage.block_cache.capacity.0 = 0;
+    let block_cache = MemoryPlan::of(&derived).block_cache;
+    let lent = block_cache - block_cache / KEPT_CACHE_DIVISOR;
+
+    // An explicit quota for feeds is honoured even beyond the limit, like any explicit budget.
+    lent.saturating_add(config.cdc.sink_memory_quota.0)
+}
+
+fn to_usize(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use online_config::ReadableSize;
+    use runtime::quota::Reservation;
+
+    use super::*;
+
+    fn limited(mib: u64) -> Config {
+        Config {
+            memory_usage_limit: ReadableSize::mb(mib),
+            ..Config::default()
+        }
+    }
+
+    fn fill(quota: &Quota) -> Reservation {
+        quota.reserve(quota.available()).unwrap()
+    }
+
+    #[test]
+    fn full_quotas_and_the_shrunken_block_cache_fit_into_the_limit() {
+        for mib in [256, 512, 1 << 10, 8 << 10] {
+            let config = limited(mib);
+            let plan = config.memory_plan();
+            let quotas = MemoryQuotas::new(&config);
+            assert_eq!(
+                quotas.block_cache_capacity(plan.block_cache),
+                plan.block_cache
+            );
+
+            let _held = fill(&quotas.root);
+            let cache = quotas.block_cache_capacity(plan.block_cache);
+            let others = plan.total() - plan.block_cache - plan.requests;
+
+            let total = others + cache + quotas.root.used() as u64;
+            assert!(total <= plan.limit, "{mib} MiB: {total}");
+        }
+    }
+
+    #[test]
+    fn http_clients_and_feeds_leave_room_for_pd_the_store_and_links() {
+        let quotas = MemoryQuotas::new(&limited(512));
+        let _http = fill(&quotas.http_api);
+        let _feeds = fill(&quotas.feeds);
+
+        let _pd = quotas.pd.reserve(quotas.pd.capacity()).unwrap();
+        let _requests = quotas.requests.reserve(quotas.requests.capacity()).unwrap();
+        assert!(quotas.links.available() as u64 >= LINKS_GUARANTEED);
+    }
+
+    #[test]
+    fn explicit_quota_of_feeds_is_available_in_full() {
+        let mut config = limited(512);
+        config.cdc.sink_memory_quota = ReadableSize::mb(600);
+
+        assert_eq!(MemoryQuotas::new(&config).feeds.available(), 600 << 20);
+    }
+}
