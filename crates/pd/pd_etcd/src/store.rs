@@ -149,6 +149,9 @@ pub struct EtcdState {
     pub(super) log: VecDeque<LogEntry>,
     pub(super) revision: i64,
     pub(super) compacted: i64,
+    /// The keys with unreadable versions that a crash kept the last compaction from deleting. They
+    /// are not in the log, so the next compaction finds them here.
+    uncompacted_keys: BTreeSet<Arc<[u8]>>,
     pub(super) leases: Leases,
     /// Bytes of the current versions.
     live_bytes: usize,
@@ -202,6 +205,7 @@ impl EtcdState {
             log: VecDeque::new(),
             revision: 1,
             compacted: 0,
+            uncompacted_keys: BTreeSet::new(),
             leases: Leases::default(),
             live_bytes: 0,
             total_bytes: 0,
@@ -268,8 +272,11 @@ impl EtcdState {
         if revision > self.revision {
             return Err(EtcdError::FutureRevision);
         }
+
+        // A crash may lose the last deletions. Each key loses its oldest version first, so that no
+        // deleted value comes back.
         let mut dropped = Vec::new();
-        for key in self.written_up_to(revision) {
+        for key in self.keys_to_compact(revision) {
             let versions = self.keys.get(&key).map_or(&[][..], Vec::as_slice);
             let unreadable = &versions[..unreadable_before(versions, revision)];
             dropped.extend(unreadable.iter().map(|version| version.position));
@@ -301,11 +308,14 @@ impl EtcdState {
         self.log.range(first..)
     }
 
-    fn written_up_to(&self, revision: i64) -> BTreeSet<Arc<[u8]>> {
+    /// Returns the keys that may have versions that are unreadable from `revision` on.
+    fn keys_to_compact(&self, revision: i64) -> BTreeSet<Arc<[u8]>> {
         let entries = self.log.iter();
         let written = entries.take_while(|entry| entry.revision <= revision);
         written
-            .flat_map(|entry| entry.keys.iter().cloned())
+            .flat_map(|entry| entry.keys.iter())
+            .chain(&self.uncompacted_keys)
+            .cloned()
             .collect()
     }
 
@@ -372,6 +382,7 @@ impl EtcdState {
             self.live_keys.delete(&key);
         }
         self.leases.attach(&key, version.lease);
+        let leaves_history = version.value.is_none() || !versions.is_empty();
         versions.push(version);
         self.revision = self.revision.max(position.revision);
         // A version before the compaction is readable, but has no log entry.
@@ -384,11 +395,13 @@ impl EtcdState {
                     run_starts: Vec::new(),
                 }),
             }
+        } else if leaves_history {
+            self.uncompacted_keys.insert(key);
         }
     }
 
     fn apply_compact(&mut self, revision: i64, current: i64) {
-        for key in self.written_up_to(revision) {
+        for key in self.keys_to_compact(revision) {
             let Some(versions) = self.keys.get_mut(&key) else {
                 continue;
             };
@@ -407,6 +420,7 @@ impl EtcdState {
         {
             self.log.pop_front();
         }
+        self.uncompacted_keys.clear();
         self.compacted = revision;
         self.revision = self.revision.max(current);
     }

@@ -1,5 +1,6 @@
 //! Tests of the etcd store: against a naive model, as scripts, and across crashes.
 
+mod compaction;
 mod cost;
 mod disk;
 mod model;
