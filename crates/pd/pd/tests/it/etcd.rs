@@ -59,6 +59,31 @@ fn put(key: &str, value: &str, lease: i64) -> PutRequest {
 }
 
 #[test]
+fn largest_messages_are_served_and_an_oversized_deletion_names_the_limit() {
+    let world = World::new();
+    let etcd = Etcd::of(&world);
+    let filler = "k".repeat(pd::MESSAGE_BYTES_MAX - 100);
+    for prefix in ["big/1", "big/2", "big/3"] {
+        etcd.put(&format!("{prefix}{filler}"), "", 0);
+    }
+
+    let mut deletion = requests::delete("big/");
+    deletion.set_range_end(b"big0".to_vec());
+    let (code, text) = failure(etcd.kv.delete_range(&deletion));
+
+    assert_eq!(code, RpcStatusCode::INVALID_ARGUMENT);
+    let limit = pd_etcd::meta_store::CHANGE_BYTES_MAX.to_string();
+    assert!(
+        text.starts_with("etcdserver: request is too large"),
+        "{text}"
+    );
+    assert!(text.contains(&limit), "{text}");
+
+    deletion.set_range_end(b"big/2".to_vec());
+    assert_eq!(etcd.kv.delete_range(&deletion).unwrap().get_deleted(), 1);
+}
+
+#[test]
 fn limits_change_while_it_runs() {
     let world = World::new();
     let etcd = Etcd::of(&world);

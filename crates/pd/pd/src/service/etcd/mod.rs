@@ -53,6 +53,10 @@ fn status_of(error: &Error) -> RpcStatus {
             RpcStatusCode::RESOURCE_EXHAUSTED,
             EtcdError::TooManyRequests.to_string(),
         ),
+        Error::InvalidArgument(reason) => (
+            RpcStatusCode::INVALID_ARGUMENT,
+            format!("etcdserver: {reason}"),
+        ),
         error => (RpcStatusCode::UNKNOWN, error.to_string()),
     };
     RpcStatus::with_message(code, text)
