@@ -1,5 +1,6 @@
 //! The metadata survives leader crashes and membership changes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
@@ -58,6 +59,37 @@ fn new_leader_is_elected_quickly_and_has_all_metadata() {
         assert!(no_leader.is_err());
         group.start(first);
         assert!(group.leader().await.1.ids(1).await.unwrap() > id + 1);
+    });
+}
+
+/// A store of 0.1.4 splits at keys of any size.
+#[test]
+fn region_with_keys_of_several_megabytes_does_not_restart_pd() {
+    let group = Group::new(&Stepper::new(3), &[11, 12, 13], PdConfig::default());
+    let boundaries = [vec![], vec![b'a'; 5 << 20], vec![b'b'; 5 << 20], vec![]];
+    let mut parts = Vec::new();
+    for (region_id, bounds) in [4, 5, 2].into_iter().zip(boundaries.windows(2)) {
+        let mut part = region();
+        part.set_id(region_id);
+        part.set_start_key(bounds[0].clone());
+        part.set_end_key(bounds[1].clone());
+        part.mut_region_epoch().set_version(3);
+        parts.push(part);
+    }
+
+    group.stepper.block_on(async {
+        let (first, instance) = group.leader().await;
+        instance.bootstrap(store(), region()).await.unwrap();
+
+        instance.report_split(parts).await.unwrap();
+
+        // The writer takes this change only after all batches of the split.
+        let id = instance.ids(1).await.unwrap();
+        assert!(Arc::ptr_eq(&instance, &group.leader().await.1));
+
+        group.crash(first);
+        let (_, next) = group.leader().await;
+        assert!(next.ids(1).await.unwrap() > id);
     });
 }
 
