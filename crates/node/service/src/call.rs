@@ -7,6 +7,7 @@
 
 use std::future::{Future, ready};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
@@ -16,23 +17,34 @@ use grpcio::{RpcStatus, RpcStatusCode};
 use kv::Engine;
 use kvproto::kvrpcpb;
 use lock_manager::LockManager;
+use protobuf::Message;
 use runtime::{Clock, Instant};
 use security::Caller;
-use storage::{Delivery, MemoryQuota};
 use tracker::{KeyPrefix, RequestInfo, TrackerHandle};
 
 use crate::authorization::java::ClientKind;
 use crate::authorization::{self, Claims, Hints};
+use crate::connection::{Connection, Connections, LARGE_RESPONSE};
 use crate::feedback::HealthFeedback;
 use crate::message::{Request, Response, respond};
-use crate::rpc_table::RpcId;
+use crate::rpc_table::{self, RpcId};
 use crate::service::Service;
 use crate::slow_log::SlowLog;
-use crate::{details, in_flight, metrics};
+use crate::{details, in_flight, message, metrics};
 
-/// Responses of at least this size count against the store's memory quota until they are sent.
-/// Smaller ones are bounded by their number.
-const LARGE_RESPONSE: usize = 64 << 10;
+/// The RPCs that can have large responses and change nothing, so that a client can repeat them.
+const REPEATABLE_READS: [RpcId; 10] = [
+    rpc_table::live("kv_get"),
+    rpc_table::live("kv_batch_get"),
+    rpc_table::live("kv_buffer_batch_get"),
+    rpc_table::live("kv_scan"),
+    rpc_table::live("kv_scan_lock"),
+    rpc_table::live("raw_get"),
+    rpc_table::live("raw_batch_get"),
+    rpc_table::live("raw_scan"),
+    rpc_table::live("raw_batch_scan"),
+    rpc_table::live("coprocessor"),
+];
 
 /// An accepted request whose response has not been sent yet.
 pub(crate) struct Call {
@@ -45,9 +57,7 @@ pub(crate) struct Call {
     clock: Clock,
     feedback: HealthFeedback,
     slow_log: SlowLog,
-    memory: MemoryQuota,
-    /// Set once the response is being sent.
-    delivery: Option<Delivery>,
+    connections: Arc<Connections>,
     /// Counts the request as in flight.
     _counted: in_flight::Request,
 }
@@ -79,8 +89,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             clock: self.clock.clone(),
             feedback: self.feedback.clone(),
             slow_log: self.slow_log.clone(),
-            memory: self.storage.memory_quota().clone(),
-            delivery: None,
+            connections: self.connections.clone(),
             _counted: self.in_flight.begin(),
         }
     }
@@ -214,12 +223,45 @@ impl Call {
         elapsed
     }
 
-    /// Records that a response of this size is being sent; it has been sent when the call is
-    /// dropped.
-    pub(crate) fn deliver(&mut self, bytes: usize) {
-        if bytes >= LARGE_RESPONSE {
-            self.delivery = Some(self.memory.deliver(bytes));
+    /// Replaces the large response of a read with `ServerIsBusy` if its connection is over its
+    /// share. Returns the size of the response that remains.
+    ///
+    /// The check cannot be made at admission: a client can start a thousand reads before the first
+    /// has a response.
+    pub(crate) fn fit_into_share<Resp: Response + Message>(&self, response: &mut Resp) -> usize {
+        let bytes = message::size(&*response);
+        if bytes < LARGE_RESPONSE || !REPEATABLE_READS.contains(&self.rpc) {
+            return bytes;
         }
+
+        let connection = self.connection();
+        if !connection.is_over_share() {
+            return bytes;
+        }
+
+        *response = self.reject(connection.share_exceeded());
+        message::size(&*response)
+    }
+
+    /// Awaits `sending`, which sends a response of `bytes` in a message of its own. A large
+    /// response counts against the connection's share, and must be read in time.
+    pub(crate) async fn send(
+        &self,
+        bytes: usize,
+        sending: impl Future<Output = grpcio::Result<()>> + Unpin,
+    ) -> grpcio::Result<()> {
+        if bytes < LARGE_RESPONSE {
+            return sending.await;
+        }
+
+        // Boxed, so that the timer does not enlarge the task of every small request.
+        let connection = self.connection();
+        Box::pin(connection.send(bytes, sending)).await
+    }
+
+    fn connection(&self) -> Connection {
+        let peer = self.tracker.with(|tracker| tracker.info.peer.clone());
+        self.connections.get(&peer)
     }
 
     /// Records that the response was delivered to the client.

@@ -4,6 +4,7 @@
 mod authorization;
 mod batch;
 mod call;
+mod connection;
 mod deadlock;
 mod details;
 pub mod errors;

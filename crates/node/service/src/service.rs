@@ -30,6 +30,7 @@ use crate::authorization::java::{self, ClientKind};
 use crate::authorization::{AccessControl, Claims};
 use crate::batch::{GrpcYield, WaitingBytes};
 use crate::call::Call;
+use crate::connection::Connections;
 use crate::feedback::HealthFeedback;
 use crate::forward::{Forward, ForwardTargets};
 use crate::in_flight::InFlight;
@@ -83,6 +84,7 @@ pub struct Service<E: Engine, L: LockManager, F: KvFormat> {
     pub(crate) in_flight: InFlight,
     pub(crate) feedback: HealthFeedback,
     pub(crate) waiting_bytes: WaitingBytes,
+    pub(crate) connections: Arc<Connections>,
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
@@ -100,6 +102,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
             in_flight: self.in_flight.clone(),
             feedback: self.feedback.clone(),
             waiting_bytes: self.waiting_bytes.clone(),
+            connections: self.connections.clone(),
         }
     }
 }
@@ -109,6 +112,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     pub fn new(storage: Storage<E, L, F>, parts: ServiceParts) -> Self {
         metrics::register();
         let feedback = HealthFeedback::new(parts.identity.store_id, parts.clock.clone());
+
+        let unread_responses = storage.memory_quota().unread_responses().clone();
+        let connections = Connections::new(unread_responses, storage.runtime().timer.clone());
 
         Service {
             storage,
@@ -123,6 +129,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             in_flight: InFlight::default(),
             feedback,
             waiting_bytes: WaitingBytes::default(),
+            connections: Arc::new(connections),
         }
     }
 
@@ -203,8 +210,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
                 return fail(call, sink, status).await;
             }
 
-            call.deliver(message::size(&response));
-            match sink.success(response).await {
+            let bytes = call.fit_into_share(&mut response);
+            match call.send(bytes, sink.success(response)).await {
                 Ok(()) => call.completed(elapsed),
                 Err(error) => call.failed(&error),
             }
@@ -291,15 +298,18 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         ctx.spawn(async move {
             let sent = async {
                 while let Some(part) = parts.next().await {
-                    sink.send((part, WriteFlags::default())).await?;
+                    let bytes = message::size(&part);
+                    let sending = sink.send((part, WriteFlags::default()));
+                    call.send(bytes, sending).await?;
                 }
 
                 // `finish` adds the execution details, so the size must be taken before it.
                 let mut last = last.await;
-                let is_empty = message::size(&last) == 0;
+                let bytes = message::size(&last);
                 let elapsed = call.finish(&mut last);
-                if !is_empty {
-                    sink.send((last, WriteFlags::default())).await?;
+                if bytes > 0 {
+                    let sending = sink.send((last, WriteFlags::default()));
+                    call.send(bytes, sending).await?;
                 }
 
                 sink.close().await.map(|()| elapsed)

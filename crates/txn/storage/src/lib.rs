@@ -39,7 +39,7 @@ pub use error::{Error, Result};
 pub use flow_control::FlowControl;
 pub use get::{GetCommand, RawGetCommand};
 pub use get_runs::{Readiness, RunConsumer};
-pub use memory::{Delivery, MemoryQuota};
+pub use memory::MemoryQuota;
 pub use range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
 pub use range_reads::{Caching, RangeOptions};
 pub use raw::{

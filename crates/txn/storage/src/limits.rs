@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kvproto_core::kvrpcpb::LockInfo;
 use mvcc::KvPair;
 use online_config::ReadableSize;
+use runtime::quota::Reservation;
 use txn_types::{Key, TimeStamp};
 
-use crate::memory::{MemoryLease, MemoryQuota};
+use crate::memory::MemoryQuota;
 use crate::{Config, Error, Result};
 
 /// The current size limits. They may change between two checks of one request; each check is
@@ -189,7 +190,7 @@ pub(crate) struct ReadBudget {
     /// The bytes that are charged to the quota, which may be ahead of `used`.
     charged: usize,
     quota: MemoryQuota,
-    memory: Option<MemoryLease>,
+    memory: Option<Reservation>,
 }
 
 impl ReadBudget {

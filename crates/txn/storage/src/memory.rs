@@ -3,8 +3,7 @@
 //! On admission a request is charged for its own bytes plus a fixed overhead; a read is charged
 //! more as its result grows. Both charges are released when the result is returned. From then on
 //! the sender of the response counts it until the client has read it, because gRPC's own quota
-//! covers only received messages. A response is never rejected for lack of quota, since the
-//! operation has already happened, but unread responses reduce the quota for new requests.
+//! covers only received messages. Unread responses reduce the quota for new requests.
 //!
 //! Commands that finish transactions have a reserve beyond the quota: they are small, and let other
 //! requests complete.
@@ -12,8 +11,10 @@
 //! Must never: wait for memory. A request that does not fit is rejected immediately, so that no
 //! request holds memory while it waits for more.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use runtime::quota::{Quota, QuotaExceeded, Reservation};
 
 use crate::{Error, Result};
 
@@ -25,12 +26,28 @@ const RESERVE: usize = 8;
 
 #[derive(Debug)]
 struct Shared {
-    used: AtomicUsize,
-    /// Bytes of responses that clients have not read yet.
-    unread: AtomicUsize,
-    capacity: AtomicUsize,
+    /// Set by [`MemoryQuota::attach`]. A storage without a server gets a tree of its own, of
+    /// `initial_capacity`, at its first request.
+    quotas: OnceLock<Quotas>,
+    initial_capacity: usize,
     /// Whether a request holds the [`OversizePermit`].
     has_oversize_read: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Quotas {
+    requests: Quota,
+    /// A child of `requests` with the same capacity.
+    unread_responses: Quota,
+}
+
+impl Quotas {
+    fn new(requests: Quota) -> Quotas {
+        Quotas {
+            unread_responses: requests.child("unread-responses", requests.capacity()),
+            requests,
+        }
+    }
 }
 
 /// The memory that all in-flight requests may use together. Clones share the quota.
@@ -43,91 +60,83 @@ impl MemoryQuota {
     pub(crate) fn new(capacity: usize) -> Self {
         Self {
             shared: Arc::new(Shared {
-                used: AtomicUsize::new(0),
-                unread: AtomicUsize::new(0),
-                capacity: AtomicUsize::new(capacity),
+                quotas: OnceLock::new(),
+                initial_capacity: capacity,
                 has_oversize_read: AtomicBool::new(false),
             }),
         }
     }
 
-    /// Changes the capacity. Requests keep the memory that they already hold.
-    pub(crate) fn set_capacity(&self, capacity: usize) {
-        self.shared.capacity.store(capacity, Ordering::Relaxed);
+    /// Counts all requests in `requests`, a quota in the tree of the process.
+    pub(crate) fn attach(&self, requests: Quota) {
+        let attached = self.shared.quotas.set(Quotas::new(requests));
+        assert!(attached.is_ok(), "the memory quota is already in use");
     }
 
-    /// Returns the bytes held by in-flight requests.
+    /// Changes the capacity. Requests keep the memory that they already hold.
+    pub(crate) fn set_capacity(&self, capacity: usize) {
+        let quotas = self.quotas();
+        quotas.requests.set_capacity(capacity);
+        quotas.unread_responses.set_capacity(capacity);
+    }
+
+    /// Returns the bytes held by in-flight requests, without the unread responses.
     pub fn used(&self) -> usize {
-        self.shared.used.load(Ordering::Acquire)
+        let quotas = self.quotas();
+        let unread = quotas.unread_responses.used();
+        quotas.requests.used().saturating_sub(unread)
     }
 
     /// Returns the capacity in bytes.
     pub fn capacity(&self) -> usize {
-        self.shared.capacity.load(Ordering::Relaxed)
+        self.quotas().requests.capacity()
     }
 
-    /// Returns the bytes of responses that clients have not read yet.
-    pub fn unread(&self) -> usize {
-        self.shared.unread.load(Ordering::Acquire)
+    /// Returns the quota to which the sender of a response charges it until the client has read it.
+    pub fn unread_responses(&self) -> &Quota {
+        &self.quotas().unread_responses
     }
 
-    /// Counts a response of `bytes` as unread until the returned guard is dropped.
-    pub fn deliver(&self, bytes: usize) -> Delivery {
-        self.shared.unread.fetch_add(bytes, Ordering::AcqRel);
-        Delivery {
-            quota: self.clone(),
-            bytes,
-        }
+    /// Takes `bytes` until the reservation is dropped.
+    pub(crate) fn take(&self, bytes: usize) -> Result<Reservation> {
+        Ok(self.quotas().requests.reserve(bytes)?)
     }
 
-    /// Returns the limit on `used` for new requests and growing results.
-    fn limit(&self) -> usize {
-        self.capacity().saturating_sub(self.unread())
-    }
-
-    /// Takes `bytes` until the lease is dropped.
-    pub(crate) fn take(&self, bytes: usize) -> Result<MemoryLease> {
-        self.take_within(self.limit(), bytes)
-    }
-
-    /// Takes `bytes` for a command that finishes a transaction, using the reserve if needed.
-    pub(crate) fn take_to_end(&self, bytes: usize) -> Result<MemoryLease> {
+    /// Takes `bytes` for a command that finishes a transaction. Only other requests in flight can
+    /// keep it out, and only when they have used up the reserve too.
+    pub(crate) fn take_to_end(&self, bytes: usize) -> Result<Reservation> {
         let capacity = self.capacity();
-        self.take_within(capacity.saturating_add(capacity / RESERVE), bytes)
+        let reservation = self.quotas().requests.charge(bytes);
+
+        if self.used() > capacity.saturating_add(capacity / RESERVE) {
+            return Err(Error::MemoryQuotaExceeded { capacity });
+        }
+        Ok(reservation)
     }
 
     /// Takes the only permit to build a result outside the quota.
     pub(crate) fn take_oversize_permit(&self) -> Result<OversizePermit> {
+        let capacity = self.capacity();
+
         // The response of the last holder may still be in memory.
-        let is_full_of_responses = self.limit() == 0;
+        let is_full_of_responses = self.unread_responses().used() >= capacity;
         if is_full_of_responses || self.shared.has_oversize_read.swap(true, Ordering::AcqRel) {
-            let capacity = self.capacity();
             return Err(Error::MemoryQuotaExceeded { capacity });
         }
         Ok(OversizePermit(self.clone()))
     }
 
-    fn take_within(&self, limit: usize, bytes: usize) -> Result<MemoryLease> {
-        let mut lease = MemoryLease {
-            quota: self.clone(),
-            bytes: 0,
-        };
-        lease.grow_within(limit, bytes)?;
-        Ok(lease)
+    fn quotas(&self) -> &Quotas {
+        let own_tree = || Quotas::new(Quota::root("requests", self.shared.initial_capacity));
+        self.shared.quotas.get_or_init(own_tree)
     }
 }
 
-/// A guard that counts a response against the quota until the client has read it.
-#[derive(Debug)]
-pub struct Delivery {
-    quota: MemoryQuota,
-    bytes: usize,
-}
-
-impl Drop for Delivery {
-    fn drop(&mut self) {
-        let unread = &self.quota.shared.unread;
-        unread.fetch_sub(self.bytes, Ordering::AcqRel);
+impl From<QuotaExceeded> for Error {
+    fn from(exceeded: QuotaExceeded) -> Error {
+        Error::MemoryQuotaExceeded {
+            capacity: exceeded.capacity,
+        }
     }
 }
 
@@ -141,42 +150,6 @@ impl Drop for OversizePermit {
             .shared
             .has_oversize_read
             .store(false, Ordering::Release);
-    }
-}
-
-/// The part of the quota that one request holds.
-#[derive(Debug)]
-pub(crate) struct MemoryLease {
-    quota: MemoryQuota,
-    bytes: usize,
-}
-
-impl MemoryLease {
-    /// Takes `bytes` more, or fails and takes nothing.
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<()> {
-        self.grow_within(self.quota.limit(), bytes)
-    }
-
-    fn grow_within(&mut self, limit: usize, bytes: usize) -> Result<()> {
-        let used = &self.quota.shared.used;
-        let before = used.fetch_add(bytes, Ordering::AcqRel);
-        // These are sizes of allocated memory, so the sum cannot overflow.
-        if before.saturating_add(bytes) > limit {
-            used.fetch_sub(bytes, Ordering::AcqRel);
-            let capacity = self.quota.capacity();
-            return Err(Error::MemoryQuotaExceeded { capacity });
-        }
-        self.bytes += bytes;
-        Ok(())
-    }
-}
-
-impl Drop for MemoryLease {
-    fn drop(&mut self) {
-        self.quota
-            .shared
-            .used
-            .fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 
@@ -204,6 +177,22 @@ mod tests {
     }
 
     #[test]
+    fn full_process_rejects_new_requests_but_not_finishing_commands() {
+        let process = Quota::root("process", 100);
+        let quota = MemoryQuota::new(80);
+        quota.attach(process.child("requests", 80));
+        let _others = process.charge(95);
+
+        assert!(matches!(
+            quota.take(10),
+            Err(Error::MemoryQuotaExceeded { capacity: 100 })
+        ));
+
+        let _commit = quota.take_to_end(10).unwrap();
+        assert_eq!(process.used(), 105);
+    }
+
+    #[test]
     fn finishing_commands_have_a_bounded_reserve() {
         let quota = MemoryQuota::new(80);
         let all = quota.take(80).unwrap();
@@ -217,15 +206,16 @@ mod tests {
     fn unread_responses_reduce_the_quota_except_for_finishing_commands() {
         let quota = MemoryQuota::new(80);
         let mut before = quota.take(30).unwrap();
-        let responses = (quota.deliver(40), quota.deliver(60));
-        assert_eq!((quota.used(), quota.unread()), (30, 100));
+        let unread = quota.unread_responses();
+        let responses = (unread.charge(40), unread.charge(60));
+        assert_eq!((quota.used(), unread.used()), (30, 100));
         assert!(quota.take(1).is_err() && before.grow(1).is_err());
-        quota.take_to_end(60).unwrap();
+        drop(quota.take_to_end(60).unwrap());
         drop(responses.1);
         before.grow(10).unwrap();
         assert!(quota.take(1).is_err());
         drop(responses.0);
-        quota.take(40).unwrap();
-        assert_eq!(quota.unread(), 0);
+        drop(quota.take(40).unwrap());
+        assert_eq!(unread.used(), 0);
     }
 }

@@ -23,13 +23,14 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use kvproto_core::kvrpcpb::Context;
 use resource_control::{BackgroundLimits, Throttle};
+use runtime::quota::Reservation;
 use runtime::{Clock, Runtime, Timer};
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
 use yatp::{MeanTime, Pool, Priority, TaskOptions};
 
 use crate::deadline::Deadline;
-use crate::memory::{MemoryLease, MemoryQuota, REQUEST_OVERHEAD};
+use crate::memory::{MemoryQuota, REQUEST_OVERHEAD};
 use crate::own_thread::OwnThreads;
 use crate::reads::SCAN_YIELD_KEYS;
 use crate::txn::scheduler::task_options;
@@ -49,12 +50,12 @@ pub(crate) struct ReadPool {
     pub(crate) own_threads: OwnThreads,
 }
 
-/// An admitted read: its kind, deadline, task options and memory lease.
+/// An admitted read: its kind, deadline, task options and memory.
 pub(crate) struct ReadTicket {
     kind: &'static str,
     deadline: Deadline,
     options: TaskOptions,
-    memory: MemoryLease,
+    memory: Reservation,
     throttle: Throttle,
 }
 

@@ -17,6 +17,7 @@ use kv::{Engine, SnapshotContext};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use runtime::Runtime;
+use runtime::quota::Quota;
 use tracker::TrackerHandle;
 use txn_types::{Key, KeyRange, TimeStamp, reserved};
 use yatp::Pool;
@@ -207,6 +208,17 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     #[must_use]
     pub fn with_causal_ts(self, causal_ts: CausalTs) -> Self {
         self.scheduler.set_causal_ts(causal_ts);
+        self
+    }
+
+    /// Counts the requests in `quota`, a part of the process's memory, instead of in a quota of the
+    /// storage's own.
+    ///
+    /// # Panics
+    /// If the storage has already served a request or has been reconfigured.
+    #[must_use]
+    pub fn with_memory_quota(self, quota: Quota) -> Self {
+        self.memory.attach(quota);
         self
     }
 

@@ -153,7 +153,8 @@ fn open_storage<F: KvFormat>(
         read_pool,
         scheduler_pool,
         &settings,
-    );
+    )
+    .with_memory_quota(node.memory.requests.clone());
     if F::HAS_VERSIONS {
         storage = storage.with_causal_ts(causal_ts);
     }
@@ -193,12 +194,14 @@ fn follow_storage_settings<F: KvFormat>(
     storage.engine().set_max_key_size(max_key_size.0 as usize);
 
     let changed = storage.clone();
+    let quotas = node.memory.clone();
     node.controller.subscribe_prefix("storage.", move |config| {
         let bounds = config.local_engine();
         let regions = changed.engine();
 
         regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
         regions.set_max_key_size(config.storage().max_key_size.0 as usize);
+        quotas.reconfigure(config);
         changed.reconfigure(&config.storage());
     });
 

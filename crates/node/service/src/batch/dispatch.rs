@@ -111,19 +111,18 @@ impl Slot {
     /// Builds the reply for a request that was served.
     pub(super) fn reply<Resp: message::Response + Message>(
         self,
-        mut call: Call,
+        call: Call,
         mut response: Resp,
         case: fn(Resp) -> Response,
     ) -> Reply {
         let elapsed = call.finish(&mut response);
-        let mut bytes = message::size(&response);
+        let mut bytes = call.fit_into_share(&mut response);
         if bytes > self.response_bytes_max {
             // An oversized message would make gRPC end the stream and fail all requests on it.
             let limit = self.response_bytes_max;
             response = call.reject(storage::Error::ReadTooLarge { limit });
             bytes = message::size(&response);
         }
-        call.deliver(bytes);
         call.completed(elapsed);
         Reply {
             call: Some(call),

@@ -21,7 +21,8 @@
 //! ([`backlog`]). Only a few reads with potentially large responses run at a time. The others are
 //! queued ([`bulk`]) without delaying later requests, which may include a commit that other
 //! transactions wait for. A run pauses between two gets while too many response bytes are unsent.
-//! So a client that does not read costs a bounded amount of memory and blocks no other client.
+//! All streams of a connection also share a budget, and a stream whose client stops reading is
+//! cancelled ([`crate::connection`]). So such a client blocks no other client.
 //!
 //! *Deadlines.* The time that a request waits before it starts, in the transports ([`transit`]) or
 //! in a queue, counts against the client's time budget. A request that has waited too long is
@@ -63,10 +64,11 @@ use kvproto::tikvpb::{
     BatchCommandsResponse_Response_oneof_cmd as Response,
 };
 use lock_manager::LockManager;
-use runtime::{Instant, deferrable, with_deferred_wakeups};
+use runtime::{Instant, Sleep, deferrable, with_deferred_wakeups};
 use security::Caller;
 use storage::{GetCommand, RawGetCommand};
 
+use crate::connection::LARGE_RESPONSE;
 use crate::message::Request as _;
 use crate::rpc_table::{self, RpcId};
 use crate::service::Service;
@@ -113,7 +115,7 @@ enum End {
     AfterResponses,
     /// With this status, immediately.
     Now(RpcStatus),
-    /// The client has disconnected.
+    /// The client has disconnected, or has stopped reading. The call is cancelled.
     Gone,
 }
 
@@ -147,6 +149,8 @@ struct Session<E: Engine, L: LockManager, F: KvFormat> {
     ready: VecDeque<Reply>,
     burst: Burst,
     sent: Sent,
+    /// When the client must have accepted the message in `sent`. Set while much is unsent.
+    send_deadline: Option<Sleep>,
     /// Requests that are started or queued and whose response has not been sent.
     outstanding: usize,
     /// The size of the started or queued requests that have no response yet.
@@ -200,6 +204,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         let closing = service.in_flight.closing().map(|()| Event::Closing);
         let now = service.clock.now();
         let waiting = service.waiting_bytes.clone();
+        let connection = service.connections.get(&peer);
+
         Session {
             pooled_service: service.clone().in_pool(),
             burst: Burst::new(service.grpc_yield.clone()),
@@ -213,9 +219,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             gets: Run::default(),
             raw_gets: Run::default(),
             pending: FuturesUnordered::from_iter([closing.boxed()]),
-            replies: Arc::new(ReplyQueue::default()),
+            replies: Arc::new(ReplyQueue::new(connection)),
             ready: VecDeque::new(),
             sent: Sent::default(),
+            send_deadline: None,
             outstanding: 0,
             request_bytes: 0,
             lock_requests: 0,
@@ -244,6 +251,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
                 }
                 Poll::Pending => false,
             };
+
+            if self.poll_stall(cx).is_ready() {
+                self.replies.connection().log_stall();
+                return Poll::Ready(End::Gone);
+            }
+
             match &self.end {
                 Some(End::Gone) => return Poll::Ready(End::Gone),
                 // The status must not overtake a message.
@@ -330,12 +343,28 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         }
     }
 
+    /// Ready when the client has left a message unread for too long. A stream that holds little
+    /// memory has no deadline, which keeps the timer off the path of small requests.
+    fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let is_sending = self.sent.replies > 0;
+        if !is_sending || self.replies.bytes() < LARGE_RESPONSE {
+            return Poll::Pending;
+        }
+
+        let connection = self.replies.connection();
+        let message_bytes = self.sent.bytes;
+        self.send_deadline
+            .get_or_insert_with(|| connection.send_deadline(message_bytes))
+            .poll_unpin(cx)
+    }
+
     /// Releases the accounting of the message that was just sent.
     fn release(&mut self) {
         if self.sent.replies > 0 {
             self.outstanding -= self.sent.replies;
             self.replies.release(self.sent.bytes);
             self.sent.clear();
+            self.send_deadline = None;
         }
     }
 
@@ -431,7 +460,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
     fn has_capacity(&self) -> bool {
         self.outstanding < REQUESTS_MAX
             && self.request_bytes < REQUEST_BYTES_MAX
-            && self.replies.bytes() < RESPONSE_BYTES_MAX
+            && self.replies.has_room()
     }
 
     /// Starts requests from the backlog and queued bulk reads while there is capacity. Returns
@@ -446,7 +475,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             self.begin(entry, now);
         }
         let mut changed = self.outstanding > before;
-        while self.replies.bytes() < RESPONSE_BYTES_MAX
+        while self.replies.has_room()
             && let Some((slot, read)) = self.bulk.next(now)
         {
             self.start(slot, Some(read));

@@ -2,8 +2,8 @@
 //!
 //! The thread that executes a sub-request pushes its response here. The stream's task takes all of
 //! them at once, and releases their bytes after gRPC has sent them. Until then the bytes count
-//! against a limit, and a pool task that produces responses waits while the limit is exceeded. Must
-//! never: block a thread, or lose a response.
+//! against a limit and against the connection's share, and a pool task that produces responses
+//! waits while the limit is exceeded. Must never: block a thread, or lose a response.
 //!
 //! A message carries all ready responses, up to a count and a size: see [`pack`].
 
@@ -16,11 +16,13 @@ use kvproto::tikvpb::{
     BatchCommandsResponse_Response_oneof_cmd as Response,
 };
 use parking_lot::Mutex;
+use runtime::quota::Reservation;
 use storage::Readiness;
 
 use super::RESPONSE_BYTES_MAX;
 use super::dispatch::Kind;
 use crate::call::Call;
+use crate::connection::{Connection, LARGE_RESPONSE};
 
 /// Maximum responses and bytes per message: more would only delay its first responses.
 pub(super) const MESSAGE_RESPONSES_MAX: usize = 1024;
@@ -89,14 +91,13 @@ pub(super) fn pack(
 }
 
 /// The unsent responses of one stream, shared with the tasks that produce them.
-#[derive(Default)]
 pub(super) struct ReplyQueue {
+    connection: Connection,
     state: Mutex<State>,
     /// The stream's task.
     stream: AtomicWaker,
 }
 
-#[derive(Default)]
 struct State {
     ready: Vec<Reply>,
     /// The size of all responses that gRPC has not sent, including those the stream has taken.
@@ -105,13 +106,60 @@ struct State {
     waiting: Vec<Waker>,
     /// The stream is closed and needs no more responses.
     closed: bool,
+    /// The part of the connection's share that covers `bytes`.
+    charge: Reservation,
+}
+
+impl State {
+    /// Charges the unsent bytes in whole steps, so that a stream with small responses never touches
+    /// the counters that all threads share.
+    fn update_charge(&mut self) {
+        let unsent = if self.closed { 0 } else { self.bytes };
+        self.charge.force_resize(unsent - unsent % LARGE_RESPONSE);
+    }
 }
 
 impl ReplyQueue {
+    pub(super) fn new(connection: Connection) -> ReplyQueue {
+        let state = State {
+            ready: Vec::new(),
+            bytes: 0,
+            waiting: Vec::new(),
+            closed: false,
+            charge: connection.charge(0),
+        };
+
+        ReplyQueue {
+            connection,
+            state: Mutex::new(state),
+            stream: AtomicWaker::new(),
+        }
+    }
+
+    /// Returns the connection of the stream.
+    pub(super) fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Returns whether the stream may produce another response.
+    pub(super) fn has_room(&self) -> bool {
+        self.has_room_at(self.bytes())
+    }
+
+    /// A stream with few unsent bytes has room whatever its connection holds. So a stream only ever
+    /// waits for its own messages to be sent, and no other stream has to wake it.
+    fn has_room_at(&self, unsent_bytes: usize) -> bool {
+        if unsent_bytes < LARGE_RESPONSE {
+            return true;
+        }
+        unsent_bytes < RESPONSE_BYTES_MAX && !self.connection.is_over_share()
+    }
+
     /// Adds a response; [`ReplyQueue::wake`] notifies the stream.
     pub(super) fn push(&self, reply: Reply) {
         let mut state = self.state.lock();
         state.bytes = state.bytes.saturating_add(reply.bytes);
+        state.update_charge();
         state.ready.push(reply);
     }
 
@@ -142,7 +190,7 @@ impl ReplyQueue {
         if state.closed {
             return Poll::Ready(Readiness::Gone);
         }
-        if state.bytes < RESPONSE_BYTES_MAX {
+        if self.has_room_at(state.bytes) {
             return Poll::Ready(Readiness::Free);
         }
         state.waiting.push(cx.waker().clone());
@@ -154,7 +202,9 @@ impl ReplyQueue {
         let waiting = {
             let mut state = self.state.lock();
             state.bytes = state.bytes.saturating_sub(bytes);
-            if state.bytes >= RESPONSE_BYTES_MAX {
+            state.update_charge();
+
+            if !self.has_room_at(state.bytes) {
                 return;
             }
             std::mem::take(&mut state.waiting)
@@ -167,6 +217,7 @@ impl ReplyQueue {
         let waiting = {
             let mut state = self.state.lock();
             state.closed = true;
+            state.update_charge();
             std::mem::take(&mut state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
@@ -176,8 +227,17 @@ impl ReplyQueue {
 #[cfg(test)]
 mod tests {
     use futures::task::noop_waker;
+    use runtime::Stepper;
+    use runtime::quota::Quota;
 
     use super::*;
+    use crate::connection::Connections;
+
+    fn queue() -> ReplyQueue {
+        let quota = Quota::root("unread-responses", 8 * RESPONSE_BYTES_MAX);
+        let connections = Connections::new(quota, Stepper::new(1).runtime().timer);
+        ReplyQueue::new(connections.get("test"))
+    }
 
     fn reply(bytes: usize) -> Reply {
         Reply {
@@ -192,7 +252,7 @@ mod tests {
 
     #[test]
     fn producers_wait_while_unsent_bytes_exceed_the_limit() {
-        let replies = ReplyQueue::default();
+        let replies = queue();
         let waker = noop_waker();
         let mut cx = Context::from_waker(&waker);
         assert_eq!(replies.poll_room(&mut cx), Poll::Ready(Readiness::Free));
@@ -209,7 +269,7 @@ mod tests {
 
     #[test]
     fn closing_the_queue_wakes_waiting_producers() {
-        let replies = ReplyQueue::default();
+        let replies = queue();
         let waker = noop_waker();
         let mut cx = Context::from_waker(&waker);
         replies.push(reply(RESPONSE_BYTES_MAX));

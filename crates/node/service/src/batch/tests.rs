@@ -28,6 +28,7 @@ mod bursts;
 mod costs;
 mod ends;
 mod long_messages;
+mod shares;
 
 const READ_THREADS: usize = 2;
 const STORE: u64 = 4;
@@ -327,8 +328,8 @@ fn a_client_that_does_not_read_costs_a_bounded_amount() {
         "{held}"
     );
     assert_eq!(world.in_flight(), EACH as usize, "one message was taken");
-    let memory = world.service.storage.memory_quota();
-    assert!(memory.unread() >= held - EACH as usize * 1024);
+    let unread = world.service.storage.memory_quota().unread_responses();
+    assert!(unread.used() >= held - EACH as usize * 1024);
     assert!(world.end().is_none());
 
     // Once the client reads again it gets every response exactly once.
@@ -339,7 +340,7 @@ fn a_client_that_does_not_read_costs_a_bounded_amount() {
         (0..MESSAGES * EACH).collect::<Vec<_>>()
     );
     assert_eq!((world.in_flight(), world.replies.bytes()), (0, 0));
-    assert_eq!(memory.unread(), 0);
+    assert_eq!(unread.used(), 0);
 }
 
 #[test]
@@ -638,7 +639,7 @@ fn delayed_result_keeps_its_request_id() {
             (),
         );
     }
-    let replies = Arc::default();
+    let replies = Arc::new(ReplyQueue::new(service.connections.get("test")));
     let (_, mut behind) = run.take(
         &replies,
         &service.clock,

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt as _, TryFutureExt as _};
 use kv::Modify;
+use runtime::quota::Reservation;
 
 use crate::flow_control::{Hold, ends_transaction};
-use crate::memory::{MemoryLease, REQUEST_OVERHEAD};
+use crate::memory::REQUEST_OVERHEAD;
 use crate::{Result, metrics};
 
 /// Memory overhead of a key of a command, in lists, latches, modifications and tables.
@@ -67,7 +68,7 @@ impl PendingBytes {
 pub(super) struct Admission {
     pub(super) pending_bytes: Arc<AtomicUsize>,
     pub(super) bytes: usize,
-    pub(super) memory: Option<MemoryLease>,
+    pub(super) memory: Option<Reservation>,
     pub(super) hold: Hold,
 }
 
