@@ -45,6 +45,25 @@ pub struct StoreWarnings {
     /// The servers that get Raft messages over gRPC instead of a link, each with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub link_fallbacks: BTreeMap<String, String>,
+    /// The memory quotas of the server that are at least half full.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub memory_quotas: Vec<QuotaUsage>,
+}
+
+/// How full a memory quota is, and who holds most of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct QuotaUsage {
+    /// The name of the quota.
+    pub name: String,
+    /// The bytes in use, which can exceed the capacity.
+    pub used_bytes: u64,
+    /// The capacity.
+    pub capacity_bytes: u64,
+    /// The address of the connection that holds most, or the name of such a child quota.
+    pub largest_holder: Option<String>,
+    /// The bytes of that holder.
+    pub largest_holder_bytes: u64,
 }
 
 /// What a store's process has used since its previous heartbeat, and what it may use.

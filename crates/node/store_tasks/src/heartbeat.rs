@@ -7,6 +7,7 @@
 
 mod clock_skew;
 mod process_usage;
+mod quota_usage;
 mod removal;
 
 use std::collections::BTreeSet;
@@ -153,7 +154,10 @@ pub fn start_heartbeats<E: KvEngine>(store: &StoreContext<'_, E>, sources: Heart
         is_gc_paused,
         is_insecure: store.config.is_insecure(),
         encryption: sources.encryption,
-        usage: Some(UsageMeter::start(runtime.clock.clone())),
+        usage: Some(UsageMeter::start(
+            runtime.clock.clone(),
+            node.memory.root.clone(),
+        )),
         cluster_file: Some(node.cluster_file.clone()),
         resend_regions: Notify::new(),
     };
@@ -354,8 +358,11 @@ impl<E: KvEngine> Heartbeats<E> {
             .unwrap_or_default();
         feeds.truncate(REPORTED_FEEDS_MAX);
 
+        let memory_quotas = self.usage.as_ref().map(UsageMeter::memory_quotas);
+
         StoreWarnings {
             feeds,
+            memory_quotas: memory_quotas.unwrap_or_default(),
             is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
             is_insecure: self.is_insecure,
             encryption: self.encryption.as_deref().map(DataEncryption::status),

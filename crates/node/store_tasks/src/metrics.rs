@@ -11,6 +11,7 @@ use prometheus::{
     register_histogram, register_int_counter, register_int_counter_vec, register_int_gauge,
     register_int_gauge_vec,
 };
+use runtime::quota::{Quota, Usage};
 
 /// Space of the store: `capacity`, `available` and `used`.
 pub(crate) static STORE_SIZE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
@@ -102,6 +103,24 @@ static CPU_CORES: LazyLock<IntGauge> = LazyLock::new(|| {
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
 
+static QUOTA_USED: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    register_int_gauge_vec!(
+        "tikv_memory_quota_used_bytes",
+        "Memory held in a quota and in the quotas below it",
+        &["quota"]
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+static QUOTA_CAPACITY: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    register_int_gauge_vec!(
+        "tikv_memory_quota_capacity_bytes",
+        "Capacity of a memory quota",
+        &["quota"]
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
 fn histogram(name: &str, help: &str, first_bucket: f64) -> Histogram {
     let buckets = exponential_buckets(first_bucket, 2.0, 20).unwrap_or_default();
     register_histogram!(name, help, buckets)
@@ -158,6 +177,8 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*SCRUB_FINISHED_AT,
         &*SCRUB_BYTES,
         &*CPU_CORES,
+        &*QUOTA_USED,
+        &*QUOTA_CAPACITY,
     ]
 }
 
@@ -174,12 +195,28 @@ pub(crate) fn write_stall(micros: u64) {
     WRITE_STALL.with_label_values(labels).set(micros);
 }
 
-/// Copies counters that are maintained elsewhere. Call it before gathering metrics.
-pub fn refresh() {
+/// Sets the series of `quota` and its children. Connections get none, because their number has no
+/// bound.
+fn set_quota_usage(quota: &Usage) {
+    let labels = &[quota.name.as_str()];
+    let used = i64::try_from(quota.used).unwrap_or(i64::MAX);
+    let capacity = i64::try_from(quota.capacity).unwrap_or(i64::MAX);
+
+    QUOTA_USED.with_label_values(labels).set(used);
+    QUOTA_CAPACITY.with_label_values(labels).set(capacity);
+    quota.children.iter().for_each(set_quota_usage);
+}
+
+/// Copies counters that are maintained elsewhere, such as those of the quotas below `memory`. Call
+/// it before gathering metrics.
+pub fn refresh(memory: &Quota) {
     // Serialized so that two concurrent scrapes do not add the same increment twice.
     static REFRESH_LOCK: Mutex<()> = Mutex::new(());
     let _guard = REFRESH_LOCK.lock();
+
     CPU_CORES.set(sys::cpu_count() as i64);
+    set_quota_usage(&memory.usage());
+
     // Create the series at zero: `rate()` ignores the first sample of a series.
     let counter = CRITICAL_ERRORS.with_label_values(&["log"]);
     counter.inc_by(logger::error_count().saturating_sub(counter.get()));

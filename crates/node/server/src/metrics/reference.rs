@@ -167,6 +167,8 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::None,
     ),
     ("tikv_log_backup_handle_kv_batch", "entries", Upstream::Tikv),
+    ("tikv_memory_quota_capacity_bytes", "bytes", Upstream::None),
+    ("tikv_memory_quota_used_bytes", "bytes", Upstream::None),
     ("tikv_pd_heartbeat_tick_total", "regions", Upstream::Tikv),
     ("tikv_raft_entries_caches", "bytes", Upstream::Tikv),
     (

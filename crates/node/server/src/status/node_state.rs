@@ -13,6 +13,7 @@ use pd_group::Host as _;
 use raft_transport::LinkListener;
 use raftstore::PeerStatus;
 use resource_control::BackgroundLimits;
+use runtime::quota::Quota;
 use serde_json::{Value, json};
 use store_tasks::NodeContext;
 
@@ -33,6 +34,8 @@ pub(crate) struct NodeState {
     /// Set while the node serves.
     pub(crate) standing: Mutex<Option<Arc<Readiness>>>,
     pub(crate) cluster_file: Arc<ClusterFile>,
+    /// The root of the memory quotas.
+    pub(crate) memory: Quota,
     pub(crate) stored_timestamps: StoredTimestamps,
     /// Set when the node starts to serve.
     pub(crate) background_limits: OnceLock<BackgroundLimits>,
@@ -59,6 +62,7 @@ impl NodeState {
             regions: Mutex::default(),
             standing: Mutex::default(),
             cluster_file: node.cluster_file.clone(),
+            memory: node.memory.root.clone(),
             stored_timestamps: StoredTimestamps::default(),
             background_limits: OnceLock::new(),
             encryption: OnceLock::new(),

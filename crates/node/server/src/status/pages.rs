@@ -77,8 +77,8 @@ pub(super) async fn ready(State(shared): Node, uri: Uri) -> Response {
 }
 
 /// `/metrics`, in the Prometheus text format.
-pub(super) async fn metrics(headers: HeaderMap) -> Response {
-    metrics::refresh();
+pub(super) async fn metrics(State(shared): Node, headers: HeaderMap) -> Response {
+    metrics::refresh(&shared.node.memory);
     let encoder = TextEncoder::new();
     let mut text = Vec::new();
     if let Err(error) = encoder.encode(&prometheus::gather(), &mut text) {

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use cluster_control::store_warnings::ProcessUsage;
+use cluster_control::store_warnings::{ProcessUsage, QuotaUsage};
 use node_config::sys;
 use parking_lot::Mutex;
 use procfs::WithCurrentSystemInfo as _;
 use procfs::process::Process;
+use runtime::quota::Quota;
 use runtime::{Clock, Instant};
+
+use super::quota_usage::half_full_quotas;
 
 /// The kernel counts CPU time in ticks of 10 ms, so a shorter interval would be imprecise.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -21,14 +24,25 @@ struct Reading {
 
 pub(crate) struct UsageMeter {
     clock: Clock,
+    /// The root of the process's memory quotas.
+    memory: Quota,
     /// The start of the current interval, and the result of the last one.
     last: Mutex<(Option<Reading>, Option<ProcessUsage>)>,
 }
 
 impl UsageMeter {
-    pub(crate) fn start(clock: Clock) -> UsageMeter {
+    pub(crate) fn start(clock: Clock, memory: Quota) -> UsageMeter {
         let last = Mutex::new((read(&clock), None));
-        UsageMeter { clock, last }
+        UsageMeter {
+            clock,
+            memory,
+            last,
+        }
+    }
+
+    /// Returns the memory quotas that an operator should know about.
+    pub(crate) fn memory_quotas(&self) -> Vec<QuotaUsage> {
+        half_full_quotas(&self.memory.usage())
     }
 
     /// Returns the usage since the previous call, or `None` if the system does not report it.

@@ -6,6 +6,7 @@
 
 mod corruption;
 mod feeds;
+mod memory;
 mod operations;
 mod stalls;
 
@@ -101,6 +102,7 @@ pub fn evaluate(survey: &Survey) -> Report {
     corruption::check(survey, &mut found);
     stalls::check(survey, &mut found);
     feeds::check(survey, &mut found);
+    memory::check(survey, &mut found);
     check_rules(survey, &mut found);
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);

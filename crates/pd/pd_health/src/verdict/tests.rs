@@ -1,7 +1,7 @@
 //! Each condition arises from its cause, and only a cluster that can lose any server is healthy.
 
 use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
-use cluster_control::store_warnings::StoreWarnings;
+use cluster_control::store_warnings::{QuotaUsage, StoreWarnings};
 use cluster_control::{CorruptRegion, Probe};
 use kvproto::metapb::{Store, StoreLabel};
 use kvproto::pdpb::Member;
@@ -219,6 +219,30 @@ fn suggested_command_gets_a_name_as_one_argument(name: &str, argument: &str) {
         );
     }
     assert!(!report.problems.concat().contains('\n'), "{report:?}");
+}
+
+#[test]
+fn filling_memory_quota_is_noted_with_its_largest_holder() {
+    let mut survey = cluster(3);
+    let quota = QuotaUsage {
+        name: "unread-responses".to_owned(),
+        used_bytes: 30 << 20,
+        capacity_bytes: 42 << 20,
+        largest_holder: Some("ipv4:10.0.0.7:4711".to_owned()),
+        largest_holder_bytes: 21 << 20,
+    };
+    let warnings = StoreWarnings {
+        memory_quotas: vec![quota],
+        ..StoreWarnings::default()
+    };
+    warnings.attach(&mut store(&mut survey, 1).stats);
+
+    let report = evaluate(&survey);
+
+    let expected = "uses 30 of 42 MiB of its memory quota `unread-responses`; \
+                    `ipv4:10.0.0.7:4711` holds 21 MiB";
+    assert!(report.notes.concat().contains(expected), "{report:?}");
+    assert_eq!(report.verdict, Verdict::Healthy);
 }
 
 #[test]
