@@ -199,6 +199,8 @@ impl RangeDeletion {
             return;
         }
 
+        // Watches and log backups learn of removed locks and write records only from a tombstone,
+        // and only a tombstone reaches the long values that a follower has and the leader lacks.
         let needs_tombstone = self.kind == KeyKind::Transactional
             || stretch.has_bound_of_request
             || stretch.first_keys.len() > FEW_KEYS_MAX;
