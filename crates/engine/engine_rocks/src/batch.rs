@@ -9,6 +9,10 @@
 //!
 //! A test compares the result with batches that RocksDB builds.
 
+mod overlaps;
+
+use std::borrow::Cow;
+
 use codec::number::{decode_var_u64, encode_var_u64};
 use engine_traits::{BatchChanges, Cf, EngineRange, Error, Result, WriteBatch};
 
@@ -20,6 +24,12 @@ const COUNT_AT: usize = 8;
 struct Tags {
     default_cf: u8,
     other_cf: u8,
+}
+
+impl Tags {
+    fn contains(self, tag: u8) -> bool {
+        tag == self.default_cf || tag == self.other_cf
+    }
 }
 
 const PUT: Tags = Tags {
@@ -52,6 +62,8 @@ pub struct RocksWriteBatch {
     pub(crate) deleted_ranges: Vec<EngineRange>,
     /// Likewise with the keys of rolled back operations.
     pub(crate) changed_keys: BatchChanges,
+    /// The number of range deletions by column family, likewise.
+    pub(crate) range_deletions: [u64; Cf::ALL.len()],
 }
 
 impl RocksWriteBatch {
@@ -65,18 +77,28 @@ impl RocksWriteBatch {
             oversized: false,
             deleted_ranges: Vec::new(),
             changed_keys: BatchChanges::default(),
+            range_deletions: [0; Cf::ALL.len()],
         }
     }
 
-    /// The representation, complete.
-    pub(crate) fn finish(&mut self) -> Result<&[u8]> {
+    /// Returns the complete representation, in which no two range deletions overlap.
+    pub(crate) fn finish(&mut self) -> Result<Cow<'_, [u8]>> {
         if self.oversized {
             return Err(Error::InvalidArgument(
                 "a key or value of 4 GiB or more".into(),
             ));
         }
-        self.rep[COUNT_AT..HEADER_LEN].copy_from_slice(&self.count.to_le_bytes());
-        Ok(&self.rep)
+
+        let may_overlap = self.range_deletions.iter().any(|count| *count > 1);
+        if !may_overlap {
+            set_count(&mut self.rep, self.count);
+            return Ok(Cow::Borrowed(self.rep.as_slice()));
+        }
+
+        // The batch itself stays as it is: its caller may keep it after a failed write.
+        let (mut rep, count) = overlaps::remove(&self.rep, self.count);
+        set_count(&mut rep, count);
+        Ok(Cow::Owned(rep))
     }
 
     fn push(&mut self, tags: Tags, cf: Cf, strings: &[&[u8]]) {
@@ -87,18 +109,8 @@ impl RocksWriteBatch {
             self.oversized = true;
             return;
         }
-        match self.cf_ids[cf.index()] {
-            0 => self.rep.push(tags.default_cf),
-            id => {
-                self.rep.push(tags.other_cf);
-                encode_var_u64(&mut self.rep, id.into());
-            }
-        }
-        for string in strings {
-            // RocksDB reads a 32-bit varint here. The length fits: see the check above.
-            encode_var_u64(&mut self.rep, string.len() as u64);
-            self.rep.extend_from_slice(string);
-        }
+
+        encode_record(&mut self.rep, tags, self.cf_ids[cf.index()], strings);
         self.count += 1;
     }
 
@@ -106,6 +118,26 @@ impl RocksWriteBatch {
         self.save_points
             .pop()
             .ok_or_else(|| Error::InvalidArgument("the batch has no save point".into()))
+    }
+}
+
+fn set_count(rep: &mut [u8], count: u32) {
+    rep[COUNT_AT..HEADER_LEN].copy_from_slice(&count.to_le_bytes());
+}
+
+/// Appends a record. RocksDB reads lengths as 32-bit varints, so each string must be below 4 GiB.
+fn encode_record(rep: &mut Vec<u8>, tags: Tags, cf_id: u32, strings: &[&[u8]]) {
+    match cf_id {
+        0 => rep.push(tags.default_cf),
+        id => {
+            rep.push(tags.other_cf);
+            encode_var_u64(rep, id.into());
+        }
+    }
+
+    for string in strings {
+        encode_var_u64(rep, string.len() as u64);
+        rep.extend_from_slice(string);
     }
 }
 
@@ -139,6 +171,7 @@ impl WriteBatch for RocksWriteBatch {
             self.push(DELETE_RANGE, cf, &[start, end]);
             self.deleted_ranges.push(start.to_vec()..end.to_vec());
             self.changed_keys.add(cf, start, end);
+            self.range_deletions[cf.index()] += 1;
         }
     }
 
@@ -161,6 +194,10 @@ impl WriteBatch for RocksWriteBatch {
         self.oversized |= other.oversized;
         self.deleted_ranges.extend(other.deleted_ranges);
         self.changed_keys.append(&other.changed_keys);
+
+        for cf in Cf::ALL {
+            self.range_deletions[cf.index()] += other.range_deletions[cf.index()];
+        }
     }
 
     fn set_save_point(&mut self) {
@@ -227,7 +264,7 @@ mod tests {
         batch.put(Cf::Raft, b"k", &[1; 20_000]);
         batch.delete(Cf::Write, b"k");
         let mut seen = Seen::default();
-        rocksdb::WriteBatch::from_data(batch.finish().unwrap()).iterate_cf(&mut seen);
+        rocksdb::WriteBatch::from_data(&batch.finish().unwrap()).iterate_cf(&mut seen);
         let expected = [
             (5, b"k".to_vec(), Some(b"v".to_vec())),
             (70_000, b"k".to_vec(), Some(vec![1; 20_000])),
@@ -241,7 +278,7 @@ mod tests {
         for id in [0, 1, 127, 128, 70_000, u32::MAX] {
             let mut probe = RocksWriteBatch::new([id; 4]);
             probe.put(Cf::Lock, b"", b"");
-            assert_eq!(cf_id_of_probe(probe.finish().unwrap()), Some(id));
+            assert_eq!(cf_id_of_probe(&probe.finish().unwrap()), Some(id));
         }
         assert_eq!(cf_id_of_probe(&[0; HEADER_LEN]), None);
         assert_eq!(cf_id_of_probe(&theirs()[..4]), None);

@@ -30,6 +30,7 @@ use crate::lock_tombstones::LockTombstones;
 use crate::options::{BYTES_PER_SYNC, cf_options, db_options, for_wal_bypass, size, table_options};
 use crate::owned::{CfHandle, OpenDb};
 use crate::pressure::StallLimits;
+use crate::range_tombstones::RangeTombstones;
 use crate::sst_index::SstIndexes;
 use crate::sst_totals::SstTotals;
 use crate::verify::{self, DirectoryLock};
@@ -93,6 +94,7 @@ pub(crate) struct Database {
     /// `None` unless the database was opened with the fence, for replicated regions.
     pub(crate) wal_bypass: Option<WalBypass>,
     pub(crate) lock_tombstones: LockTombstones,
+    pub(crate) range_tombstones: RangeTombstones,
     pub(crate) blob_gc: BlobGcSwitch,
     config: Config,
     role: Role,
@@ -225,6 +227,7 @@ impl Database {
             live_log: LiveLog::opened(path),
             wal_bypass,
             lock_tombstones: LockTombstones::default(),
+            range_tombstones: RangeTombstones::default(),
             blob_gc: BlobGcSwitch::default(),
             config: config.clone(),
             role,
@@ -435,7 +438,8 @@ impl Database {
         ffi::flush(self.db(), &handles, flush).map_err(|error| self.write_error(error))
     }
 
-    fn start_flush(&self, cf: Cf) -> Result<()> {
+    /// Starts a flush of `cf`, and of the other column families if a WAL bypass needs that.
+    pub(crate) fn start_flush(&self, cf: Cf) -> Result<()> {
         match &self.wal_bypass {
             Some(bypass) => bypass.start_flush(self, cf),
             None => self.flush(&[cf], Flush::Start),

@@ -214,16 +214,25 @@ impl KvEngine for RocksEngine {
 
         let database = &self.database;
         let changed_keys = batch.changed_keys.clone();
+        let range_deletions = batch.range_deletions;
         let rep = batch.finish()?;
 
         let written = database.empty_spans.track_write(
             changed_keys,
-            || database.write(rep, opts.sync, opts.disable_wal),
+            || database.write(&rep, opts.sync, opts.disable_wal),
             || database.db().latest_sequence_number(),
         );
 
         self.snapshots.clear();
-        written
+        written?;
+
+        for cf in Cf::ALL {
+            let deletions = range_deletions[cf.index()];
+            if deletions > 0 {
+                database.range_tombstones.add(database, cf, deletions);
+            }
+        }
+        Ok(())
     }
 
     fn sync_wal(&self) -> Result<()> {

@@ -24,6 +24,7 @@ mod options;
 mod owned;
 mod prefix;
 mod pressure;
+mod range_tombstones;
 mod read_errors;
 mod reads;
 mod records;

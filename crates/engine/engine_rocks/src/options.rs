@@ -6,6 +6,7 @@ use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Optio
 
 use crate::config::{CfConfig, Config};
 use crate::error::from_rocks;
+use crate::range_tombstones::RANGE_TOMBSTONES_MAX;
 use crate::tombstones::{self, DEAD_RECORDS_MAX};
 use crate::{prefix, pressure};
 
@@ -81,11 +82,21 @@ pub(crate) fn for_wal_bypass(mut options: Options, config: &Config) -> Result<Op
         .map_err(|error| from_rocks(&error))
 }
 
-/// Returns column family options that flush the memtable once an iterator has skipped `dead`
-/// entries in it.
-fn flushed_after(dead: u32) -> Result<Options> {
+/// Returns column family options that flush a memtable for its tombstones. The binding has no
+/// setters for them.
+fn with_flush_triggers(cf: Cf) -> Result<Options> {
+    // The entries that an iterator may skip in a memtable. Zero means no limit.
+    let skipped_max = match cf {
+        Cf::Write => DEAD_RECORDS_MAX,
+        Cf::Default | Cf::Lock | Cf::Raft => 0,
+    };
+    let settings = format!(
+        "memtable_op_scan_flush_trigger={skipped_max};\
+         memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}"
+    );
+
     Options::default()
-        .get_options_from_string(format!("memtable_op_scan_flush_trigger={dead}"))
+        .get_options_from_string(settings)
         .map_err(|error| from_rocks(&error))
 }
 
@@ -111,11 +122,7 @@ pub(crate) fn table_options(cf: Cf, config: &CfConfig, cache: &Cache) -> BlockBa
 }
 
 pub(crate) fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Options> {
-    let mut options = match cf {
-        // The binding has no setter for it.
-        Cf::Write => flushed_after(DEAD_RECORDS_MAX)?,
-        Cf::Default | Cf::Lock | Cf::Raft => Options::default(),
-    };
+    let mut options = with_flush_triggers(cf)?;
     prefix::set_filters(&mut options, cf, config.bloom_filter_bits_per_key);
     tombstones::set_compaction_triggers(&mut options, cf);
     if matches!(cf, Cf::Write | Cf::Default) {
