@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use online_config::{ReadableDuration, ReadableSize};
 
+/// The default of `storage.max-write-size`. The stores can read every value up to that setting.
+const IMPORT_VALUE_SIZE_MAX: ReadableSize = ReadableSize(8 << 20);
+
 /// The commands that move data in bulk.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BulkCommand {
@@ -346,6 +349,9 @@ pub(crate) struct ImportArgs {
     /// Import although there is data between the first and the last key
     #[arg(long)]
     pub(crate) overwrite: bool,
+    /// The size of the largest value. Raise it only up to `storage.max-write-size` of the stores
+    #[arg(long, value_name = "SIZE", default_value_t = IMPORT_VALUE_SIZE_MAX)]
+    pub(crate) max_value_size: ReadableSize,
 }
 
 /// The arguments of `export`.

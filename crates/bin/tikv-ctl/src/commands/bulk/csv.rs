@@ -23,6 +23,7 @@ use serde::Serialize;
 use self::columns::{Columns, names_both_columns};
 use self::rows::{Quotes, Row, Rows};
 use super::pairs::{Take, UTF8_BOM};
+use super::size_limit::SizeLimit;
 use crate::flags::bulk::TableArgs;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
@@ -80,7 +81,8 @@ impl Layout {
         input: impl BufRead,
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<()> {
-        let mut rows = Rows::new(input, u8::try_from(self.separator)?, self.quotes);
+        let separator = u8::try_from(self.separator)?;
+        let mut rows = Rows::new(input, separator, self.quotes, SizeLimit::NONE);
         let mut row = Row::default();
 
         while rows.read(&mut row)? {
@@ -164,7 +166,7 @@ struct Sample {
 
 impl Sample {
     fn of(bytes: &[u8], separator: u8, args: &TableArgs) -> Sample {
-        let mut reader = Rows::new(bytes, separator, quotes_of(args));
+        let mut reader = Rows::new(bytes, separator, quotes_of(args), SizeLimit::NONE);
         let mut sample = Sample {
             rows: Vec::new(),
             malformed_count: 0,
@@ -240,6 +242,7 @@ pub(super) fn read(
     position: u64,
     separator: Option<u8>,
     args: &TableArgs,
+    limit: SizeLimit,
     take: &mut Take<'_>,
 ) -> anyhow::Result<Option<Layout>> {
     let mut start = Vec::new();
@@ -255,7 +258,7 @@ pub(super) fn read(
     };
     let sample = Sample::of(&start, separator, args);
 
-    let mut rows = Rows::new(start.chain(input), separator, quotes_of(args));
+    let mut rows = Rows::new(start.chain(input), separator, quotes_of(args), limit);
     let mut row = Row::default();
     if !rows.read(&mut row)? {
         return Ok(None);

@@ -18,6 +18,7 @@ use super::connection::Console;
 use super::csv::Layout;
 use super::kind_of;
 use super::pairs::{self, Take};
+use super::size_limit::SizeLimit;
 use crate::flags::bulk::ImportArgs;
 use crate::text::output::Output;
 
@@ -166,7 +167,7 @@ impl Source<'_> {
         };
 
         let mut rows = 0_u64;
-        let layout = pairs::read(format, &self.args.table, input, &mut |bytes, key, value| {
+        let mut count_and_take = |bytes, key: &[u8], value: &[u8]| {
             rows += 1;
             if rows.is_multiple_of(ROWS_PER_REPORT) {
                 let document = json!({"phase": "reading", "rows": rows});
@@ -175,7 +176,10 @@ impl Source<'_> {
             }
 
             take(bytes, key, value)
-        })?;
+        };
+
+        let limit = SizeLimit(self.args.max_value_size);
+        let layout = pairs::read(format, &self.args.table, limit, input, &mut count_and_take)?;
 
         self.console.clear();
         Ok(layout)

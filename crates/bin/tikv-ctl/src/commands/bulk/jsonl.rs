@@ -1,6 +1,6 @@
 //! Key-value pairs as JSON Lines. Bytes that are not UTF-8 are in `key_hex` or `value_hex`.
 
-use std::io::BufRead;
+use std::io::{BufRead, Read as _};
 
 use anyhow::{Context as _, anyhow, bail};
 use bulk::Visit;
@@ -8,6 +8,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::pairs::Take;
+use super::size_limit::SizeLimit;
+
+/// The longest form of one byte in a JSON string.
+const ESCAPE_BYTES: u64 = r"\u0001".len() as u64;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -54,15 +58,23 @@ fn parse(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
 pub(super) fn read(
     mut input: impl BufRead,
     mut position: u64,
+    limit: SizeLimit,
     take: &mut Take<'_>,
 ) -> anyhow::Result<()> {
+    let line_bytes_max = limit.line_bytes_max(ESCAPE_BYTES);
     let mut line = Vec::new();
 
     for number in 1_u64.. {
         line.clear();
         let start = position;
-        position += input.read_until(b'\n', &mut line)? as u64;
 
+        // One more byte tells a line that is too long from one that just fits.
+        let mut bounded = (&mut input).take(line_bytes_max.saturating_add(1));
+        position += bounded.read_until(b'\n', &mut line)? as u64;
+
+        if line.len() as u64 > line_bytes_max {
+            return Err(limit.error(&format!("line {number}: the line is too long")));
+        }
         if line.is_empty() {
             break;
         }

@@ -12,6 +12,7 @@ mod jsonl;
 mod log;
 mod pairs;
 mod restore;
+mod size_limit;
 mod undo;
 
 use std::process::ExitCode;

@@ -8,10 +8,9 @@ use bulk::Visit;
 
 use super::csv::{self, Layout};
 use super::jsonl;
+use super::size_limit::SizeLimit;
 use crate::flags::bulk::{PairFormat, PairsArgs, TableArgs};
 
-/// The default limit of the stores.
-const KEY_BYTES_MAX: usize = 8 << 10;
 pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const NEEDS_A_TABLE: &str = "the flags for separators, headers, columns and quotes need CSV or TSV";
 
@@ -55,6 +54,7 @@ pub(super) fn format_of(args: &PairsArgs) -> anyhow::Result<Format> {
 pub(super) fn read(
     format: Format,
     table: &TableArgs,
+    limit: SizeLimit,
     mut input: impl BufRead,
     take: &mut Take<'_>,
 ) -> anyhow::Result<Option<Layout>> {
@@ -69,20 +69,18 @@ pub(super) fn read(
     }
 
     let mut take = |bytes, key: &[u8], value: &[u8]| {
-        ensure!(!key.is_empty(), "the key is empty");
-        ensure!(
-            key.len() <= KEY_BYTES_MAX,
-            "the key has more than {KEY_BYTES_MAX} bytes"
-        );
+        limit.check_pair(key, value)?;
         take(bytes, key, value)
     };
 
     match format {
         Format::Jsonl => {
             ensure!(*table == TableArgs::default(), NEEDS_A_TABLE);
-            jsonl::read(input, position, &mut take).map(|()| None)
+            jsonl::read(input, position, limit, &mut take).map(|()| None)
         }
-        Format::Table { separator } => csv::read(input, position, separator, table, &mut take),
+        Format::Table { separator } => {
+            csv::read(input, position, separator, table, limit, &mut take)
+        }
     }
 }
 
@@ -128,11 +126,12 @@ pub(super) fn write(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::io::BufReader;
+    use std::io::{self, BufReader, Read as _};
     use std::ops::ControlFlow;
 
     use clap::Parser;
     use proptest::prelude::*;
+    use test_case::test_case;
 
     use super::*;
     use crate::flags::bulk::ImportArgs;
@@ -164,7 +163,9 @@ pub(super) mod tests {
             Ok(())
         };
 
-        let layout = read(format_of(&args.pairs)?, &args.table, text, &mut take)?;
+        let format = format_of(&args.pairs)?;
+        let limit = SizeLimit(args.max_value_size);
+        let layout = read(format, &args.table, limit, text, &mut take)?;
 
         for (index, first) in places.iter().enumerate() {
             let last = &places[places.len() - 1];
@@ -221,13 +222,74 @@ pub(super) mod tests {
         for capacity in 3..8 {
             let input = BufReader::with_capacity(capacity, text.as_bytes());
             let mut values = Vec::new();
-            let error = read(format, &TableArgs::default(), input, &mut |_, _, value| {
-                values.push(value.to_vec());
-                Ok(())
-            });
+            let table = TableArgs::default();
+            let error = read(
+                format,
+                &table,
+                SizeLimit::NONE,
+                input,
+                &mut |_, _, value| {
+                    values.push(value.to_vec());
+                    Ok(())
+                },
+            );
 
             assert_eq!(values[1..], [&b"1\r\n\"2"[..], b"3"]);
             assert_eq!(error.unwrap_err().to_string(), "line 5");
+        }
+    }
+
+    #[test_case("a.jsonl", "\n{\"key\":\"a\",\"value\":\"", b'x', "line 2: the line is too long"; "json")]
+    #[test_case("a.csv", "a,1\nb,", b'x', "line 2: the row is too long"; "csv")]
+    #[test_case("a.tsv", "a\t1\nb\t", b'x', "line 2: the row is too long"; "tsv")]
+    #[test_case("a.csv", "a,1\nb,\"", b'\n', "line 2: the row is too long"; "open quote")]
+    #[test_case("a.csv", "a,1\n", b',', "line 2: the row is too long"; "commas")]
+    fn long_line_is_rejected_before_its_end(name: &str, start: &str, filler: u8, expected: &str) {
+        const FILLER_BYTES: u64 = 64 << 20;
+
+        let args = args_of(&format!("{name} --max-value-size 1KiB"));
+        let format = format_of(&args.pairs).unwrap();
+        let limit = SizeLimit(args.max_value_size);
+        let mut rest = io::repeat(filler).take(FILLER_BYTES);
+
+        let input = BufReader::new(start.as_bytes().chain(&mut rest));
+        let result = read(format, &args.table, limit, input, &mut |_, _, _| Ok(()));
+
+        let error = format!("{:#}", result.unwrap_err());
+        assert!(error.starts_with(expected), "{error}");
+        assert!(error.contains("the limit of a value is 1KiB"), "{error}");
+
+        // The layout of a table is detected from its first MiB.
+        let read_bytes = FILLER_BYTES - rest.limit();
+        assert!(read_bytes < 2 << 20, "{read_bytes} bytes were read");
+    }
+
+    #[test]
+    fn row_with_too_many_columns_is_rejected() {
+        let text = format!("a,1\n{}\n", ",".repeat(100_000));
+
+        let error = parse("a.csv", text.as_bytes());
+
+        assert_eq!(error, "line 2: the row has more than 65536 columns");
+    }
+
+    /// JSON escapes the byte 1 as six bytes, and CSV doubles a quote and writes 0xff in hex.
+    #[test]
+    fn largest_pair_is_imported_however_an_export_escapes_it() {
+        const VALUE_BYTES: usize = 16 << 10;
+
+        for name in ["a.jsonl", "a.csv", "a.tsv"] {
+            let arguments = format!("{name} --max-value-size {VALUE_BYTES}");
+
+            for byte in [1, b'"', 0xff] {
+                let largest = [(vec![byte; 8 << 10], vec![byte; VALUE_BYTES])];
+                let (found, _) = import(&arguments, &export(name, &largest)).unwrap();
+                assert_eq!(found, largest);
+
+                let too_large = [(b"k".to_vec(), vec![byte; VALUE_BYTES + 1])];
+                let error = parse(&arguments, &export(name, &too_large));
+                assert!(error.contains("the value is too large"), "{error}");
+            }
         }
     }
 

@@ -5,13 +5,21 @@
 //! swallows the next rows. A quote inside an unquoted field is text. A line ends with LF, CRLF
 //! or CR.
 
-use std::io::{self, BufRead};
+use std::io::BufRead;
 use std::ops::Range;
 
 use anyhow::{bail, ensure};
 use memchr::{memchr, memchr2};
 
+use crate::commands::bulk::size_limit::SizeLimit;
+
 const QUOTE: u8 = b'"';
+
+/// The longest form of one byte in a field: two hexadecimal digits, or a doubled quote.
+const ESCAPE_BYTES: u64 = 2;
+
+/// Each field takes memory, even an empty one.
+const COLUMNS_MAX: usize = 65_536;
 
 /// What a quote at the start of a field means.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,6 +78,7 @@ pub(super) struct Rows<R> {
     input: R,
     separator: u8,
     quotes: Quotes,
+    limit: SizeLimit,
     /// The current line, with its line break.
     line: Vec<u8>,
     /// The length of `line` without the line break.
@@ -77,18 +86,24 @@ pub(super) struct Rows<R> {
     line_number: u64,
     /// The bytes of the input up to the end of `line`.
     position: u64,
+    /// The position and the line number at which the current row starts.
+    row_position: u64,
+    row_line_number: u64,
 }
 
 impl<R: BufRead> Rows<R> {
-    pub(super) fn new(input: R, separator: u8, quotes: Quotes) -> Rows<R> {
+    pub(super) fn new(input: R, separator: u8, quotes: Quotes, limit: SizeLimit) -> Rows<R> {
         Rows {
             input,
             separator,
             quotes,
+            limit,
             line: Vec::new(),
             text_length: 0,
             line_number: 0,
             position: 0,
+            row_position: 0,
+            row_line_number: 0,
         }
     }
 
@@ -97,16 +112,23 @@ impl<R: BufRead> Rows<R> {
     /// An error names its line. `row` then has the fields before the malformed one, and the next
     /// call continues with the next line.
     pub(super) fn read(&mut self, row: &mut Row) -> anyhow::Result<bool> {
-        while self.next_line()? {
-            row.byte_range.start = self.position - self.line.len() as u64;
+        while self.start_row()? {
             self.read_fields(row)?;
-            row.byte_range.end = self.position;
+            row.byte_range = self.row_position..self.position;
 
             if !row.is_blank() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Makes the first line of the next row current. Returns `false` at the end of the file.
+    fn start_row(&mut self) -> anyhow::Result<bool> {
+        self.row_position = self.position;
+        self.row_line_number = self.line_number + 1;
+
+        self.next_line()
     }
 
     fn read_fields(&mut self, row: &mut Row) -> anyhow::Result<()> {
@@ -129,6 +151,12 @@ impl<R: BufRead> Rows<R> {
             if end == self.text_length {
                 return Ok(());
             }
+
+            ensure!(
+                row.field_count() < COLUMNS_MAX,
+                "line {}: the row has more than {COLUMNS_MAX} columns",
+                row.line
+            );
             start = end + 1;
         }
     }
@@ -184,7 +212,7 @@ impl<R: BufRead> Rows<R> {
     }
 
     /// Makes the next line current. Returns `false` at the end of the file.
-    fn next_line(&mut self) -> io::Result<bool> {
+    fn next_line(&mut self) -> anyhow::Result<bool> {
         self.line.clear();
         self.line_number += 1;
 
@@ -195,6 +223,8 @@ impl<R: BufRead> Rows<R> {
 
             self.line.extend_from_slice(&buffer[..length]);
             self.input.consume(length);
+            self.check_row_length()?;
+
             if line_break.is_some() || length == 0 {
                 break;
             }
@@ -210,5 +240,22 @@ impl<R: BufRead> Rows<R> {
 
         self.position += self.line.len() as u64;
         Ok(!self.line.is_empty())
+    }
+
+    /// Fails if the row, with what has been read of the current line, cannot be a valid pair.
+    fn check_row_length(&self) -> anyhow::Result<()> {
+        let row_bytes = self.position - self.row_position + self.line.len() as u64;
+        if row_bytes <= self.limit.line_bytes_max(ESCAPE_BYTES) {
+            return Ok(());
+        }
+
+        let first_line = self.row_line_number;
+        let hint = match self.line_number > first_line {
+            true => ", or a quote is not closed",
+            false => "",
+        };
+        let problem = format!("line {first_line}: the row is too long{hint}");
+
+        Err(self.limit.error(&problem))
     }
 }
