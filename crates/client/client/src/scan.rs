@@ -31,6 +31,10 @@ const FIRST_PAGE_PAIRS: usize = 64;
 const PAGE_PAIRS_MAX: usize = 4096;
 const PAGE_BYTES: usize = 1 << 20;
 
+/// A full page of more than this is followed by a smaller one. The store holds a page in memory,
+/// where it competes with the requests of other clients.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
 /// TiKV takes an empty upper bound of a reverse scan for the smallest key. So an unbounded one
 /// starts at this key, above all keys of the default maximum size of 8 KiB.
 const ABOVE_ALL_KEYS: &[u8] = &[0xff; (8 << 10) + 1];
@@ -85,6 +89,16 @@ pub(crate) fn stream(source: Source<'_>, scan: Scan) -> Pairs<'_> {
 
 fn pairs_of_page(page: Vec<Pair>) -> Pairs<'static> {
     stream::iter(page).map(Ok).boxed()
+}
+
+/// Returns how many pairs to request after a full page of `pairs` pairs and `bytes` bytes.
+fn next_page_pairs(pairs: usize, bytes: usize) -> usize {
+    if bytes < PAGE_BYTES {
+        return PAGE_PAIRS_MAX.min(pairs * 2);
+    }
+
+    let excess_factor = bytes.div_ceil(PAGE_BYTES_MAX);
+    (pairs / excess_factor).max(1)
 }
 
 struct Pager<'a> {
@@ -164,9 +178,7 @@ impl<'a> Pager<'a> {
                 }
 
                 let sizes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
-                if sizes.sum::<usize>() < PAGE_BYTES {
-                    self.page_pairs = PAGE_PAIRS_MAX.min(self.page_pairs * 2);
-                }
+                self.page_pairs = next_page_pairs(self.page_pairs, sizes.sum());
             }
             return Ok((pairs, covered));
         }
@@ -267,5 +279,21 @@ impl<'a> Pager<'a> {
             Direction::Forward => merged.into_iter().collect(),
             Direction::Reverse => merged.into_iter().rev().collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case(64, 100 => 128; "small values")]
+    #[test_case(4096, 100 => 4096; "largest page")]
+    #[test_case(64, 100 << 10 => 64; "medium values")]
+    #[test_case(32, 8 << 20 => 2; "values at the default limit")]
+    #[test_case(1, 64 << 20 => 1; "value above a page")]
+    fn page_follows_the_size_of_the_pairs(pairs: usize, pair_bytes: usize) -> usize {
+        next_page_pairs(pairs, pairs * pair_bytes)
     }
 }
