@@ -2,6 +2,7 @@
 //! Must never: track timers; `WaitQueues` does that for all keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvproto_core::kvrpcpb::LockInfo;
 use runtime::Instant;
@@ -12,7 +13,7 @@ use super::{Effects, Holder, Wait, WakeUpMode};
 use crate::{ReleasedLock, WaitFor, key_hash};
 
 /// An instant, and a sequence number that makes it unique.
-type TimedKey = (Instant, u64);
+pub(super) type TimedKey = (Instant, u64);
 
 /// Removed waiters, each with its sequence number.
 pub(super) type Popped<T> = Vec<(u64, Wait<T>)>;
@@ -20,9 +21,19 @@ pub(super) type Popped<T> = Vec<(u64, Wait<T>)>;
 /// Maximum number of woken transactions to remember. Only those that never retry stay for long.
 pub(super) const WOKEN_MAX: usize = 16;
 
-/// Maximum number of waiters that are woken to retry at once if the first did not take the lock.
-/// One of them will, and the rest keep waiting without a round trip.
-pub(super) const WOKEN_AT_ONCE: usize = 1024;
+/// The number of waiters that are woken to retry if the first has not taken the lock in time. One
+/// of them will, and the rest keep waiting without a round trip. While none does, each further
+/// batch is twice as large, up to [`WAKE_UP_BATCH_MAX`].
+const WAKE_UP_BATCH_MIN: usize = 32;
+const WAKE_UP_BATCH_MAX: usize = 1024;
+
+/// Maximum number of edges that are reported as soon as the lock has changed hands.
+const IMMEDIATE_EDGES_MAX: usize = 64;
+
+/// More edges are reported once the holder has kept the lock for this long for each of them. Their
+/// cost is then a small part of the time for which the lock was held.
+const DELAY_PER_EDGE: Duration = Duration::from_micros(100);
+const EDGES_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// A transaction whose request was woken to retry, and that has not retried yet.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +53,8 @@ struct Delayed {
     wakes: bool,
     /// Whether a waiter must be resumed then, since the one that was woken first may never retry.
     resume_one: bool,
+    /// Maximum number of waiters to wake then.
+    batch_size: usize,
     /// At most [`WOKEN_MAX`], the earliest first.
     woken: Vec<Woken>,
 }
@@ -61,6 +74,8 @@ pub(super) struct KeyQueue<T> {
     /// When the lock changed hands or was released, if it did since the queue exists.
     changed: Option<Instant>,
     delayed: Option<Box<Delayed>>,
+    /// When the edges to the holder are due, while they are deferred. The detector then has none.
+    edges_due: Option<TimedKey>,
 }
 
 /// The change to the delayed wake-up timer of a key.
@@ -91,6 +106,7 @@ impl<T> KeyQueue<T> {
             held: true,
             changed,
             delayed: None,
+            edges_due: None,
         }
     }
 
@@ -128,8 +144,17 @@ impl<T> KeyQueue<T> {
         self.waiters.iter()
     }
 
-    pub(super) fn delayed_at(&self) -> Option<TimedKey> {
+    fn delayed_at(&self) -> Option<TimedKey> {
         self.delayed.as_ref().map(|delayed| delayed.at)
+    }
+
+    pub(super) fn edges_due(&self) -> Option<TimedKey> {
+        self.edges_due
+    }
+
+    /// Returns the timers of the key itself, without those of its waiters.
+    pub(super) fn timers(&self) -> impl Iterator<Item = TimedKey> + use<T> {
+        self.delayed_at().into_iter().chain(self.edges_due)
     }
 
     pub(super) fn holder_info(&self) -> Box<LockInfo> {
@@ -157,18 +182,24 @@ impl<T> KeyQueue<T> {
 
     /// Records that the lock was taken. Another release will follow, so the delayed wake-up is
     /// cancelled.
-    pub(super) fn acquired(&mut self, now: Instant, holder: Holder, effects: &mut Effects<T>) {
+    pub(super) fn acquired(&mut self, holder: &Holder) {
         if let Some(delayed) = &mut self.delayed {
             delayed.wakes = false;
             delayed
                 .woken
                 .retain(|woken| !holder.owners().contains(&woken.txn));
         }
-        self.set_holder(now, holder, effects);
     }
 
-    /// Sets the holder of the lock, and replaces the edges if it has changed.
-    pub(super) fn set_holder(&mut self, now: Instant, holder: Holder, effects: &mut Effects<T>) {
+    /// Sets the holder of the lock, and replaces the edges if it has changed. If there are many,
+    /// the new ones are deferred, with `number` as the sequence number of their timer.
+    pub(super) fn set_holder(
+        &mut self,
+        now: Instant,
+        number: u64,
+        holder: Holder,
+        effects: &mut Effects<T>,
+    ) {
         if self.held && holder.owners() == self.holder.owners() {
             // The holder may have changed the time to live or its statement; waiters need to know
             // that.
@@ -179,7 +210,31 @@ impl<T> KeyQueue<T> {
         self.holder = holder;
         self.held = true;
         self.changed = Some(now);
+
+        self.edges_due = self.edges_delay().map(|delay| (now + delay, number));
         self.all_edges(&mut effects.detect);
+    }
+
+    /// Returns for how long the edges to a new holder are deferred, if they are.
+    fn edges_delay(&self) -> Option<Duration> {
+        let edges = self.with_edges as usize * self.holder.owners().len();
+        if edges <= IMMEDIATE_EDGES_MAX {
+            return None;
+        }
+
+        let delay = DELAY_PER_EDGE.saturating_mul(u32::try_from(edges).unwrap_or(u32::MAX));
+        Some(delay.min(EDGES_DELAY_MAX))
+    }
+
+    /// Appends the deferred edges, which are due.
+    pub(super) fn report_edges(&mut self, detect: &mut Vec<WaitFor>) {
+        self.edges_due = None;
+        self.all_edges(detect);
+    }
+
+    /// Whether the detector is told of the edges: the lock is held, and they are not deferred.
+    fn are_edges_reported(&self) -> bool {
+        self.held && self.edges_due.is_none()
     }
 
     /// Removes the waiters to wake on a release: the first, and if it requests a shared lock, the
@@ -189,6 +244,8 @@ impl<T> KeyQueue<T> {
         // The previous holder may now wait for other locks, so remove the edges to it.
         self.all_edges(forget);
         self.held = false;
+        self.edges_due = None;
+
         let mut popped = Vec::new();
         while let Some((place, next)) = self.waiters.first() {
             let shared = next.shared;
@@ -241,6 +298,7 @@ impl<T> KeyQueue<T> {
             released: released.clone(),
             wakes,
             resume_one: only_retry,
+            batch_size: WAKE_UP_BATCH_MIN,
             woken,
         }));
         change
@@ -257,7 +315,10 @@ impl<T> KeyQueue<T> {
         let mut delayed = self.delayed.take()?;
         let mut places = Vec::new();
         for (place, wait) in self.waiters.iter() {
-            if place.1 > delayed.at.1 || !delayed.wakes {
+            if !delayed.wakes {
+                break;
+            }
+            if place.1 > delayed.at.1 {
                 continue;
             }
             match wait.mode {
@@ -268,12 +329,12 @@ impl<T> KeyQueue<T> {
                 }
                 WakeUpMode::Resume => {}
             }
-            if places.len() > WOKEN_AT_ONCE {
+            if places.len() > delayed.batch_size {
                 break;
             }
         }
-        let more = places.len() > WOKEN_AT_ONCE;
-        places.truncate(WOKEN_AT_ONCE);
+        let more = places.len() > delayed.batch_size;
+        places.truncate(delayed.batch_size);
         let mut popped = Vec::with_capacity(places.len());
         for place in places {
             popped.extend(self.remove(place, forget).map(|wait| (place.1, wait)));
@@ -287,6 +348,7 @@ impl<T> KeyQueue<T> {
         };
         if let Some(at) = due.again {
             delayed.at = at;
+            delayed.batch_size = WAKE_UP_BATCH_MAX.min(2 * delayed.batch_size);
             delayed.woken.clear();
             self.delayed = Some(delayed);
         }
@@ -338,9 +400,9 @@ impl<T> KeyQueue<T> {
         self.held && self.holder.owners().binary_search(&holder).is_ok()
     }
 
-    /// Whether `wait` is still ongoing.
+    /// Whether `wait` is still ongoing, and its end will be reported.
     pub(super) fn goes_on(&self, wait: &WaitFor) -> bool {
-        self.is_held_by(wait.holder) && self.has_edges(wait.txn)
+        self.are_edges_reported() && self.is_held_by(wait.holder) && self.has_edges(wait.txn)
     }
 
     /// Returns the edges of all waiters with their start times. Between a release and the next
@@ -361,7 +423,7 @@ impl<T> KeyQueue<T> {
         }
     }
 
-    /// Appends the edges of `waits`. There are none while the lock is free.
+    /// Appends the edges of `waits`. There are none while the lock is free or they are deferred.
     fn edges_of<'a>(
         &'a self,
         waits: impl IntoIterator<Item = &'a Wait<T>>,
@@ -369,7 +431,7 @@ impl<T> KeyQueue<T> {
     ) where
         T: 'a,
     {
-        if self.held {
+        if self.are_edges_reported() {
             let (raw, hash) = self.name();
             for wait in waits {
                 edges.extend(self.edges_named(wait, raw.clone(), hash));

@@ -24,6 +24,9 @@
 //! 6. *Edges follow the holder.* When the lock changes hands while requests wait, the edges
 //!    reported to the detector are replaced; while the lock is free there are none. A transaction
 //!    that holds no lock cannot close a cycle, and has no edges.
+//! 7. *A long queue defers its edges.* To replace them for each holder would make the cost of
+//!    serving the queue quadratic. So they are reported only when one holder has kept the lock for
+//!    a while. No deadlock is missed, because a deadlocked holder keeps its lock.
 //!
 //! Must never: run the owner's code, or use more bytes than its limit.
 
@@ -44,7 +47,7 @@ use runtime::Instant;
 use txn_types::{Key, TimeStamp};
 
 pub use holder::Holder;
-use key_queue::KeyQueue;
+use key_queue::{KeyQueue, TimedKey};
 
 use crate::{ReleasedLock, WaitFor};
 
@@ -152,6 +155,8 @@ enum Timed {
     Waiter(Arc<Key>, TimeStamp),
     /// The delayed wake-up of a key is due, and a turn ends.
     Delayed(Arc<Key>),
+    /// The deferred edges of a key are due.
+    Edges(Arc<Key>),
 }
 
 /// The lock wait queues of a store, by key.
@@ -160,7 +165,7 @@ pub struct WaitQueues<T> {
     keys: HashMap<Arc<Key>, KeyQueue<T>, BuildHasherDefault<DefaultHasher>>,
     /// Timers by instant and sequence number; waiters and delays draw their numbers from
     /// `next_number`.
-    timed: BTreeMap<(Instant, u64), Timed>,
+    timed: BTreeMap<TimedKey, Timed>,
     next_number: u64,
     limits: WaitLimits,
     bytes: usize,
@@ -245,9 +250,7 @@ impl<T> WaitQueues<T> {
                 shared
             }
         };
-        if let Some(queue) = self.keys.get_mut(key) {
-            queue.set_holder(now, holder, &mut effects);
-        }
+        self.set_holder(now, &shared_key, holder, &mut effects);
         self.push(shared_key, wait, &mut effects);
         Ok(effects)
     }
@@ -291,6 +294,29 @@ impl<T> WaitQueues<T> {
                 self.drop_if_idle(&key);
                 Effects::default()
             }
+        }
+    }
+
+    fn set_holder(
+        &mut self,
+        now: Instant,
+        key: &Arc<Key>,
+        holder: Holder,
+        effects: &mut Effects<T>,
+    ) {
+        let number = self.number();
+        let Some(queue) = self.keys.get_mut(key) else {
+            return;
+        };
+
+        let due_before = queue.edges_due();
+        queue.set_holder(now, number, holder, effects);
+
+        if let Some(due) = due_before {
+            self.timed.remove(&due);
+        }
+        if let Some(due) = queue.edges_due() {
+            self.timed.insert(due, Timed::Edges(key.clone()));
         }
     }
 
@@ -341,9 +367,13 @@ impl<T> WaitQueues<T> {
             return effects;
         };
         let key = key.clone();
+
+        let holder = holder();
         if let Some(queue) = self.keys.get_mut(&key) {
-            queue.acquired(now, holder(), &mut effects);
+            queue.acquired(&holder);
         }
+        self.set_holder(now, &key, holder, &mut effects);
+
         self.drop_if_idle(&key);
         effects
     }
@@ -385,8 +415,8 @@ impl<T> WaitQueues<T> {
                 continue;
             };
             self.bytes -= queue_bytes(&key);
-            if let Some(delayed) = queue.delayed_at() {
-                self.timed.remove(&delayed);
+            for timer in queue.timers() {
+                self.timed.remove(&timer);
             }
             for (number, wait) in queue.remove_all(&mut forget) {
                 taken.push(self.leave(&key, number, wait));
@@ -395,13 +425,17 @@ impl<T> WaitQueues<T> {
         (taken, forget)
     }
 
-    /// Returns those of `waits`, which must all be on one key, that have ended.
+    /// Returns those of `waits` that have ended.
     #[must_use]
     pub fn ended(&self, mut waits: Vec<WaitFor>) -> Vec<WaitFor> {
-        let key = waits.first().map(|wait| Key::from_raw(&wait.key));
-        let queue = key.and_then(|key| self.keys.get(&key));
-        waits.retain(|wait| !queue.is_some_and(|queue| queue.goes_on(wait)));
+        waits.retain(|wait| !self.goes_on(wait));
         waits
+    }
+
+    fn goes_on(&self, wait: &WaitFor) -> bool {
+        let queue = self.keys.get(&Key::from_raw(&wait.key));
+
+        queue.is_some_and(|queue| queue.goes_on(wait))
     }
 
     /// Processes the timeouts and delayed wake-ups that are due by `now`. If there are very many,
@@ -421,8 +455,17 @@ impl<T> WaitQueues<T> {
                     self.time_out(&key, (start_ts, number), &mut effects);
                 }
                 Timed::Delayed(key) => self.wake_delayed(now, &key, &mut effects),
+                Timed::Edges(key) => {
+                    if let Some(queue) = self.keys.get_mut(&key) {
+                        queue.report_edges(&mut effects.detect);
+                    }
+                }
             }
         }
+
+        // A later timer may have ended a wait whose edge an earlier one has added. The owner
+        // reports the ends first, so that edge would stay in the detector.
+        effects.detect.retain(|wait| self.goes_on(wait));
         effects
     }
 
@@ -499,6 +542,12 @@ impl<T> WaitQueues<T> {
         let Some(queue) = self.keys.get_mut(key) else {
             return;
         };
+
+        // A free lock has no edges.
+        if let Some(due) = queue.edges_due() {
+            self.timed.remove(&due);
+        }
+
         let popped = queue.pop_released(now, &mut effects.forget);
         let delay = queue.delay_from(&popped, now + self.limits.wake_up_delay, number, released);
         if let Some(before) = delay.replaced {
@@ -543,8 +592,8 @@ impl<T> WaitQueues<T> {
             && let Some(queue) = self.keys.remove(key)
         {
             self.bytes -= queue_bytes(key);
-            if let Some(delayed) = queue.delayed_at() {
-                self.timed.remove(&delayed);
+            for timer in queue.timers() {
+                self.timed.remove(&timer);
             }
         }
     }
@@ -568,7 +617,7 @@ impl<T> WaitQueues<T> {
                 waiters += 1;
                 bytes += waiter_bytes(wait);
             }
-            if let Some(at) = queue.delayed_at() {
+            for at in queue.timers() {
                 assert!(self.timed.contains_key(&at));
                 timed += 1;
             }

@@ -8,6 +8,7 @@ use txn_types::{Lock, LockType, LockValue, SharedLocks};
 use super::*;
 use crate::key_hash;
 
+mod cost;
 mod histories;
 
 const DELAY: Duration = Duration::from_millis(20);
@@ -399,10 +400,12 @@ fn one_hundred_thousand_wait_on_one_key_in_bounded_memory() {
     assert_eq!(rejected.unwrap_err().1.payload, 1);
     assert_eq!(woken(&world.release(5, "k").retry), [1]);
     let mut left = WAITERS - 1;
+    let mut batch_size = 32;
     while left > 0 {
         world.time.advance(DELAY);
         let woken = world.queues.tick(world.time.now()).retry.len();
-        assert_eq!(woken, left.min(1024), "a herd of {woken}");
+        assert_eq!(woken, left.min(batch_size), "a herd of {woken}");
+        batch_size = 1024.min(2 * batch_size);
         left -= woken;
     }
     assert_eq!(world.queues.bytes(), 0);
@@ -415,10 +418,10 @@ fn batched_wake_up_stops_once_the_lock_is_taken() {
         world.park("k", start_ts, WakeUpMode::Retry);
     }
     drop(world.release(5, "k"));
-    assert_eq!(world.advance(DELAY).retry.len(), 1024);
+    assert_eq!(world.advance(DELAY).retry.len(), 32);
     world.acquire(11, "k");
     assert!(world.advance(DELAY).retry.is_empty());
-    assert_eq!(woken(&world.release(11, "k").retry), [1035]);
+    assert_eq!(woken(&world.release(11, "k").retry), [43]);
 }
 
 #[test]

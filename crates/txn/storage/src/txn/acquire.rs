@@ -457,6 +457,9 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             let holder = || Holder::new(&lock);
             let effects = waits.with(|queues| queues.acquired(now, &key, holder));
             self.act_without_resumes(effects);
+
+            // A long queue reports its edges to the new holder from a timer.
+            self.arm();
         }
     }
 

@@ -178,9 +178,12 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         resume.into()
     }
 
-    /// Reports new waits on one key, while its latch is held. Some may end before the detector
-    /// receives them: they time out, or one closes a cycle and removes its request. Their end was
-    /// then reported too early, and is reported again.
+    /// Reports new waits. Some may end before the detector receives them: they time out, or one
+    /// closes a cycle and removes its request. Their end was then reported too early, and is
+    /// reported again.
+    ///
+    /// The latch of the key keeps the same wait from beginning again meanwhile, except for deferred
+    /// edges, which a timer reports. Such a wait loses its edge until its client retries.
     fn detect(&self, waits: Vec<WaitFor>) {
         self.shared.lock_manager.detect(waits.clone());
         let ended = self.shared.waits.with(|queues| queues.ended(waits));

@@ -88,8 +88,8 @@ fn a_hundred_thousand_wait_on_one_key_and_each_gets_a_response() {
     world.stepper.run_until_stalled();
     let first = waiting.remove(0).now_or_never().unwrap();
     assert!(is_conflict(&first));
-    // No waiter takes the lock, so the others are woken in batches.
-    world.stepper.advance(Duration::from_secs(2));
+    // No waiter takes the lock, so the others are woken in batches, which start small.
+    world.stepper.advance(Duration::from_millis(2_100));
     for outcome in waiting {
         assert!(is_conflict(&outcome.now_or_never().unwrap()));
     }
