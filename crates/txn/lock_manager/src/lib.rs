@@ -17,6 +17,11 @@ use std::sync::Arc;
 
 use txn_types::{Key, TimeStamp};
 
+/// Maximum number of transactions that share the lock of one key. Further ones wait.
+///
+/// TiKV's format stores all holders in one value, so each that comes or goes rewrites the others.
+pub const SHARED_LOCK_HOLDERS_MAX: usize = 256;
+
 /// A lock that an applied write removed from the lock column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReleasedLock {

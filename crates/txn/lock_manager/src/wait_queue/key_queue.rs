@@ -10,7 +10,7 @@ use txn_types::{Key, TimeStamp};
 
 use super::waiters::{Place, Waiters};
 use super::{Effects, Holder, Wait, WakeUpMode};
-use crate::{ReleasedLock, WaitFor, key_hash};
+use crate::{ReleasedLock, SHARED_LOCK_HOLDERS_MAX, WaitFor, key_hash};
 
 /// An instant, and a sequence number that makes it unique.
 pub(super) type TimedKey = (Instant, u64);
@@ -238,7 +238,7 @@ impl<T> KeyQueue<T> {
     }
 
     /// Removes the waiters to wake on a release: the first, and if it requests a shared lock, the
-    /// following ones that do too.
+    /// following ones that do too, as many as can share it.
     pub(super) fn pop_released(&mut self, now: Instant, forget: &mut Vec<WaitFor>) -> Popped<T> {
         self.changed = Some(now);
         // The previous holder may now wait for other locks, so remove the edges to it.
@@ -253,7 +253,7 @@ impl<T> KeyQueue<T> {
                 break;
             }
             popped.extend(self.remove(place, forget).map(|wait| (place.1, wait)));
-            if !shared {
+            if !shared || popped.len() == SHARED_LOCK_HOLDERS_MAX {
                 break;
             }
         }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{Either, LocalBoxFuture, join_all, select};
-use kvproto_core::kvrpcpb::PessimisticLockWakeUpMode;
+use kvproto_core::kvrpcpb::{Op, PessimisticLockWakeUpMode};
+use lock_manager::SHARED_LOCK_HOLDERS_MAX;
 use online_config::{ReadableDuration, ReadableSize};
 use storage::{Error, PessimisticLocked, PrewriteResult, Result};
 use test_tools::requests;
@@ -94,6 +95,30 @@ fn a_hundred_thousand_wait_on_one_key_and_each_gets_a_response() {
         assert!(is_conflict(&outcome.now_or_never().unwrap()));
     }
     assert_idle(&world);
+}
+
+#[test]
+fn shared_lock_admits_no_more_holders_than_its_limit() {
+    const NO_WAIT: i64 = -1;
+
+    let world = World::new(1);
+    let share = |start_ts: u64| {
+        let mut request = requests::pessimistic_lock(["k"], start_ts, start_ts);
+        request.mut_mutations()[0].set_op(Op::SharedPessimisticLock);
+        request.set_wait_timeout(NO_WAIT);
+        world.execute(request)
+    };
+
+    let holders = SHARED_LOCK_HOLDERS_MAX as u64;
+    for start_ts in 1..=holders {
+        share(start_ts).unwrap();
+    }
+    assert!(is_locked(&share(holders + 1)));
+
+    // A holder may still repeat its request, and one that leaves makes room for another.
+    share(holders).unwrap();
+    world.run(give_back(&world, 1, b"k")).unwrap();
+    share(holders + 1).unwrap();
 }
 
 #[test]

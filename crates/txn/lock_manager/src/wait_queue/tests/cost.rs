@@ -1,6 +1,7 @@
 //! The work for serving the waiters of one key grows only with their number.
 
 use super::*;
+use crate::SHARED_LOCK_HOLDERS_MAX;
 
 const WAITERS: u64 = 2_000;
 const FIRST_WAITER: u64 = 10;
@@ -87,4 +88,16 @@ fn client_that_is_slow_to_retry_wakes_only_a_few_others() {
     // The next release starts with a small batch again.
     assert_eq!(world.release(FIRST_WAITER, "k").retry.len(), 1);
     assert_eq!(world.advance(DELAY).retry.len(), 32);
+}
+
+#[test]
+fn release_wakes_only_as_many_waiters_as_can_share_the_lock() {
+    let mut world = World::new(usize::MAX);
+    for start_ts in FIRST_WAITER..FIRST_WAITER + WAITERS {
+        let mut wait = world.wait(start_ts, WakeUpMode::Retry);
+        wait.shared = true;
+        drop(world.enqueue("k", wait));
+    }
+
+    assert_eq!(world.release(5, "k").retry.len(), SHARED_LOCK_HOLDERS_MAX);
 }

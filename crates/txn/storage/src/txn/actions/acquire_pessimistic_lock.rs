@@ -10,6 +10,7 @@
 //! arrives, or write anything when it returns an error.
 
 use kv::Snapshot;
+use lock_manager::SHARED_LOCK_HOLDERS_MAX;
 use mvcc::{Error, MvccTxn, Result, SnapshotReader, WriteConflictReason};
 use txn_types::{
     Key, LastChange, Lock, LockType, LockValue, SharedLocks, TimeStamp, Value, Write, WriteType,
@@ -132,7 +133,11 @@ pub(crate) fn acquire_shared<S: Snapshot>(
                 join(txn, key, locks, lock)?;
                 return Ok(Acquired::Shared(key_result));
             }
-            if locks.shrink_only {
+
+            // A full container is reported as a lock, not as an error, so that the client resolves
+            // the holders that have died and tries again.
+            let is_full = locks.len() >= SHARED_LOCK_HOLDERS_MAX;
+            if locks.shrink_only || is_full {
                 return Ok(Acquired::Locked(LockValue::Shared(locks)));
             }
             locks
