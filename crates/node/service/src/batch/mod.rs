@@ -64,7 +64,7 @@ use kvproto::tikvpb::{
     BatchCommandsResponse_Response_oneof_cmd as Response,
 };
 use lock_manager::LockManager;
-use runtime::{Instant, Sleep, deferrable, with_deferred_wakeups};
+use runtime::{Instant, deferrable, with_deferred_wakeups};
 use security::Caller;
 use storage::{GetCommand, RawGetCommand};
 
@@ -149,8 +149,6 @@ struct Session<E: Engine, L: LockManager, F: KvFormat> {
     ready: VecDeque<Reply>,
     burst: Burst,
     sent: Sent,
-    /// When the client must have accepted the message in `sent`. Set while much is unsent.
-    send_deadline: Option<Sleep>,
     /// Requests that are started or queued and whose response has not been sent.
     outstanding: usize,
     /// The size of the started or queued requests that have no response yet.
@@ -222,7 +220,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             replies: Arc::new(ReplyQueue::new(connection)),
             ready: VecDeque::new(),
             sent: Sent::default(),
-            send_deadline: None,
             outstanding: 0,
             request_bytes: 0,
             lock_requests: 0,
@@ -353,7 +350,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
         let connection = self.replies.connection();
         let message_bytes = self.sent.bytes;
-        self.send_deadline
+        self.sent
+            .deadline
             .get_or_insert_with(|| connection.send_deadline(message_bytes))
             .poll_unpin(cx)
     }
@@ -364,7 +362,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             self.outstanding -= self.sent.replies;
             self.replies.release(self.sent.bytes);
             self.sent.clear();
-            self.send_deadline = None;
         }
     }
 

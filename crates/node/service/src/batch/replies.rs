@@ -16,6 +16,7 @@ use kvproto::tikvpb::{
     BatchCommandsResponse_Response_oneof_cmd as Response,
 };
 use parking_lot::Mutex;
+use runtime::Sleep;
 use runtime::quota::Reservation;
 use storage::Readiness;
 
@@ -51,12 +52,15 @@ pub(super) struct Sent {
     /// The message includes a `GetHealthFeedback` response; clients read the feedback from the
     /// message itself.
     pub(super) has_health_request: bool,
+    /// When the client must have accepted the message. Set only while much is unsent.
+    pub(super) deadline: Option<Sleep>,
 }
 
 impl Sent {
     /// Resets the accounting after the message has been sent.
     pub(super) fn clear(&mut self) {
         self.calls.clear();
+        self.deadline = None;
         (self.replies, self.bytes, self.has_health_request) = (0, 0, false);
     }
 }
