@@ -47,6 +47,8 @@ pub async fn run(
     let mut in_flight = FuturesUnordered::new();
     while !shutdown.is_triggered() {
         let now = clock.now();
+        liveness.record_wake(now);
+
         // Pending elections on other stores wait for a withdrawal, so it is sent at once.
         liveness.expire(now);
         let is_urgent = liveness.take_urgent();
@@ -63,6 +65,8 @@ pub async fn run(
             }
         }
         let wake = liveness.next_end().map_or(next, |end| end.min(next));
+        liveness.record_sleep(wake);
+
         let responses = pin!(async {
             while in_flight.next().await.is_some() {}
             pending::<()>().await;

@@ -21,6 +21,17 @@ pub struct Heartbeat {
     pub support_duration: Duration,
     /// The stores that the sender supports, as pairs of store id and incarnation.
     pub supports: Vec<(u64, u64)>,
+    /// How slow the sender is. Releases up to 0.1.4 neither send nor read it.
+    pub slowness: SlownessReport,
+}
+
+/// What a store reports about its own slowness. The default is the report of a healthy store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlownessReport {
+    /// Whether its process is paused again and again.
+    pub has_recurring_pauses: bool,
+    /// The longest recent time in which its work made no progress.
+    pub work_stall: Duration,
 }
 
 /// The response to a liveness heartbeat. It identifies the granted support.
@@ -41,27 +52,40 @@ fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
     numbers.iter().map(|number| u64::from_be_bytes(*number))
 }
 
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
 impl Heartbeat {
     /// Encodes the heartbeat for the wire.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let duration = u64::try_from(self.support_duration.as_nanos()).unwrap_or(u64::MAX);
         let head = [
             self.store_id,
             self.incarnation,
             self.number,
             self.answered,
-            duration,
+            nanos(self.support_duration),
         ];
         let supports = self
             .supports
             .iter()
             .flat_map(|(store_id, incarnation)| [*store_id, *incarnation]);
         let count = self.supports.len() as u64;
-        bytes(head.into_iter().chain([count]).chain(supports))
+        let slowness = [
+            u64::from(self.slowness.has_recurring_pauses),
+            nanos(self.slowness.work_stall),
+        ];
+
+        bytes(
+            head.into_iter()
+                .chain([count])
+                .chain(supports)
+                .chain(slowness),
+        )
     }
 
-    /// Decodes a heartbeat. Returns `None` if `bytes` is truncated.
+    /// Decodes a heartbeat. Returns `None` if `bytes` ends before the report of slowness.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut numbers = numbers(bytes);
@@ -72,13 +96,20 @@ impl Heartbeat {
             number: next()?,
             answered: next()?,
             support_duration: Duration::from_nanos(next()?),
-            supports: Vec::new(),
+            ..Heartbeat::default()
         };
         let count = usize::try_from(next()?).ok()?;
         let pairs = std::iter::from_fn(|| Some((numbers.next()?, numbers.next()?)));
         let supports: Vec<_> = pairs.take(count).collect();
+
+        let slowness = SlownessReport {
+            has_recurring_pauses: numbers.next().is_some_and(|flag| flag != 0),
+            work_stall: Duration::from_nanos(numbers.next().unwrap_or(0)),
+        };
+
         (supports.len() == count).then_some(Heartbeat {
             supports,
+            slowness,
             ..heartbeat
         })
     }
@@ -115,6 +146,10 @@ mod tests {
             answered: 2,
             support_duration: Duration::from_millis(450),
             supports: vec![(4, 9), (5, 8)],
+            slowness: SlownessReport {
+                has_recurring_pauses: true,
+                work_stall: Duration::from_nanos(6),
+            },
         };
         let response = HeartbeatResponse {
             incarnation: 7,
@@ -123,12 +158,23 @@ mod tests {
         let (mut sent, mut received) = (heartbeat.to_bytes(), response.to_bytes());
 
         // Stores of other releases expect these numbers, in this order.
-        let recorded = [1, u64::MAX, 3, 2, 450_000_000, 2, 4, 9, 5, 8];
+        let recorded = [1, u64::MAX, 3, 2, 450_000_000, 2, 4, 9, 5, 8, 1, 6];
         assert_eq!(sent, recorded.map(u64::to_be_bytes).concat());
         assert_eq!(received, [7, 1].map(u64::to_be_bytes).concat());
 
-        for missing in 1..=sent.len() {
-            assert_eq!(Heartbeat::from_bytes(&sent[..sent.len() - missing]), None);
+        // The heartbeat of 0.1.4 lacks the last two numbers.
+        let without_report = &sent[..sent.len() - 16];
+        let of_healthy_store = Heartbeat {
+            slowness: SlownessReport::default(),
+            ..heartbeat.clone()
+        };
+        assert_eq!(
+            Heartbeat::from_bytes(without_report),
+            Some(of_healthy_store)
+        );
+
+        for length in 0..without_report.len() {
+            assert_eq!(Heartbeat::from_bytes(&sent[..length]), None);
         }
         assert_eq!(HeartbeatResponse::from_bytes(&received[..15]), None);
         sent.extend([1, 2, 3]);

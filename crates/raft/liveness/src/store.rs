@@ -23,6 +23,7 @@ use crate::messages::{Heartbeat, HeartbeatResponse};
 use crate::pacing::Pacing;
 use crate::received::{ReceivedSupport, Supporter};
 use crate::settings::Settings;
+use crate::slowness::Slowness;
 use crate::watchdog::{STUCK_TIMEOUT, Watchdog};
 
 /// The changes in support since the last call of [`Liveness::take_changes`].
@@ -59,6 +60,7 @@ struct State {
     received: ReceivedSupport,
     changes: SupportChanges,
     activity: Activity,
+    slowness: Slowness,
     /// This store has withdrawn support and has not yet sent that to the other stores.
     is_urgent: bool,
 }
@@ -225,6 +227,7 @@ impl Liveness {
             answered: acked,
             support_duration: duration,
             supports: state.granted.supported(),
+            slowness: state.slowness.own_report(),
         }
     }
 
@@ -232,6 +235,10 @@ impl Liveness {
     /// heartbeat arrived.
     pub fn handle_heartbeat(&self, heartbeat: &Heartbeat, now: Instant) -> HeartbeatResponse {
         let mut state = self.state.lock();
+        state
+            .slowness
+            .record_report(heartbeat.store_id, heartbeat.slowness, now);
+
         let mut has_changes = state.expire(now);
         let before = state.granted.supported_by(heartbeat.store_id);
         let generation = state.granted.handle_heartbeat(heartbeat, now);
@@ -383,8 +390,54 @@ impl Liveness {
         watchdog
     }
 
-    /// Returns whether some work has taken too long: the disk hangs or is full.
+    /// Returns whether some work has taken too long, also compared with the other stores: the disk
+    /// hangs or is full.
     pub(crate) fn is_stuck(&self, now: Instant) -> bool {
-        self.work.is_stuck(now) || self.watchdogs.lock().iter().any(|it| it.is_stuck(now))
+        let work_stall = self.work_stall(now);
+        if work_stall <= STUCK_TIMEOUT {
+            return false;
+        }
+
+        let state = self.state.lock();
+        work_stall > state.slowness.stuck_timeout(&state.received.targets())
+    }
+
+    /// Returns the longest stall of the work in progress.
+    fn work_stall(&self, now: Instant) -> Duration {
+        let watchdogs = self.watchdogs.lock();
+        let stalls = watchdogs.iter().map(|watchdog| watchdog.stall(now));
+
+        stalls.fold(self.work.stall(now), Duration::max)
+    }
+
+    /// Records that the task that sends the heartbeats sleeps until `due` at the latest.
+    pub fn record_sleep(&self, due: Instant) {
+        self.state.lock().slowness.record_sleep(due);
+    }
+
+    /// Records that this task has woken up. If it is late, the process was paused.
+    pub fn record_wake(&self, now: Instant) {
+        let work_stall = self.work_stall(now);
+
+        self.state.lock().slowness.record_wake(work_stall, now);
+    }
+
+    /// Returns how long this store waits before it acts on a lack of support, because its own
+    /// process was paused lately. Zero for a healthy store.
+    pub fn patience(&self, now: Instant) -> Duration {
+        self.state.lock().slowness.patience(now)
+    }
+
+    /// Returns whether the process of a store, which may be this one, is paused again and again.
+    /// Such a store can neither renew nor grant support in time.
+    pub fn has_recurring_pauses(&self, store_id: u64) -> bool {
+        let state = self.state.lock();
+
+        let report = if store_id == self.store_id {
+            state.slowness.own_report()
+        } else {
+            state.slowness.report_of(store_id)
+        };
+        report.has_recurring_pauses
     }
 }

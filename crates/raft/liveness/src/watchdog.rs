@@ -6,7 +6,7 @@ use std::time::Duration;
 use runtime::Instant;
 
 /// A store that is busy with one piece of work for longer stops its heartbeats and loses its
-/// leaders. The limit allows for an occasional slow disk.
+/// leaders. The limit allows for an occasional slow disk, and grows while most stores are slow.
 pub const STUCK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Watches the progress of one thread or queue. See
@@ -20,6 +20,8 @@ pub struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn new(timeout: Duration) -> Self {
+        assert!(!timeout.is_zero(), "a watchdog needs a timeout");
+
         Watchdog {
             timeout,
             busy_since: AtomicU64::new(0),
@@ -32,8 +34,15 @@ impl Watchdog {
         self.busy_since.store(since, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_stuck(&self, now: Instant) -> bool {
+    /// Returns how long the work has made no progress. The time is scaled so that this watchdog's
+    /// timeout equals [`STUCK_TIMEOUT`], which makes the stalls of all watchdogs comparable.
+    pub(crate) fn stall(&self, now: Instant) -> Duration {
         let since = self.busy_since.load(Ordering::Relaxed);
-        since > 0 && u128::from(now.as_nanos().saturating_sub(since)) > self.timeout.as_nanos()
+        if since == 0 {
+            return Duration::ZERO;
+        }
+
+        let stall = Duration::from_nanos(now.as_nanos().saturating_sub(since));
+        stall.mul_f64(STUCK_TIMEOUT.div_duration_f64(self.timeout))
     }
 }

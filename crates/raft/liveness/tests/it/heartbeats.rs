@@ -245,3 +245,24 @@ fn stuck_store_forgets_that_a_port_was_unreachable() {
 
     assert!(trio.has_support_after(Duration::from_secs(5)));
 }
+
+#[test]
+fn store_with_a_slow_disk_keeps_its_support_until_the_others_are_better_off() {
+    let trio = Trio::start(&Settings::default());
+    let stores = &trio.network.stores;
+    assert!(trio.has_support_after(Duration::from_secs(1)));
+
+    for store in stores {
+        store.begin_work(trio.network.clock.now());
+    }
+    trio.stepper.advance(Duration::from_secs(4));
+
+    for store in stores {
+        assert!(store.take_changes().given_up.is_empty());
+    }
+
+    // The other stores remember their stalls for 5 s.
+    stores[1].end_work();
+    stores[2].end_work();
+    assert!(!trio.has_support_after(Duration::from_secs(7)));
+}

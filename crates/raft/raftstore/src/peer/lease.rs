@@ -23,6 +23,16 @@
 //!
 //! With store liveness the lease is based on the support of other stores instead of the region's
 //! quorum rounds, and needs no renewal: see `vote_guard`.
+//!
+//! Stores that are paused again and again cannot keep up their support. A region without a quorum
+//! of other stores returns to a time-based lease:
+//!
+//! 7. It does so only in a new term, because a follower that is bound by support in a term sets no
+//!    time-based guard in it. The leader ends its lease before it campaigns for that term.
+//! 8. From then on it is a leader like one without store liveness, and points 1 to 6 apply. Its
+//!    followers need not know the reason, so they may be of any release. Their stores durably
+//!    record that they owe an election timeout after a restart (`vote_delay`).
+//! 9. So the reports of pauses choose between two safe leases, and a wrong one costs only time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +42,7 @@ use std::time::Duration;
 use fail::fail_point;
 use kvproto_messages::eraftpb::Message;
 use kvproto_messages::metapb;
-use liveness::{HeartbeatResponse, SUPPORT_DURATION_MAX, Supporter};
+use liveness::{HeartbeatResponse, Liveness, SUPPORT_DURATION_MAX, Supporter};
 use parking_lot::RwLock;
 use runtime::Instant;
 
@@ -184,6 +194,11 @@ impl Lease {
 
     /// Returns whether this term's lease needs the support of stores that cannot give any.
     pub(super) fn lacks_supporting_stores(&self, facts: &Facts<'_>) -> bool {
+        self.uses_support() && !has_quorum_with_liveness(facts)
+    }
+
+    /// Returns whether this term's lease needs the support of stores that are too slow to give it.
+    pub(super) fn has_slow_supporters(&self, facts: &Facts<'_>) -> bool {
         self.uses_support() && !can_use_support(facts)
     }
 
@@ -373,15 +388,32 @@ impl Lease {
     }
 }
 
-/// Returns whether a quorum is on stores that are not known to lack store liveness.
+/// Returns whether a quorum is on stores that can keep up their support, as far as is known.
+///
+/// One slow store among healthy ones must not get a time-based lease: that would keep its followers
+/// from replacing it.
 fn can_use_support(facts: &Facts<'_>) -> bool {
+    has_quorum_on(facts, |liveness, store_id| {
+        !liveness.lacks_liveness(store_id) && !liveness.has_recurring_pauses(store_id)
+    })
+}
+
+/// Returns whether a quorum is on stores that are not known to lack store liveness.
+fn has_quorum_with_liveness(facts: &Facts<'_>) -> bool {
+    has_quorum_on(facts, |liveness, store_id| {
+        !liveness.lacks_liveness(store_id)
+    })
+}
+
+/// Returns whether this store uses store liveness, and a quorum is on stores that `qualify`.
+fn has_quorum_on(facts: &Facts<'_>, qualify: impl Fn(&Liveness, u64) -> bool) -> bool {
     let Some(liveness) = facts.liveness else {
         return false;
     };
 
     facts.is_quorum(|voter| {
         let member = facts.member(voter);
-        member.is_some_and(|member| !liveness.lacks_liveness(member.get_store_id()))
+        member.is_some_and(|member| qualify(liveness, member.get_store_id()))
     })
 }
 

@@ -51,14 +51,17 @@ pub(super) enum Renewal {
     AtOnce,
     /// The leader may have in-memory locks, and can still write them.
     AfterLocks,
+    /// Like `AfterLocks`, but only if reads wait for a quorum. The stores are overloaded, so an idle
+    /// region must not add an election.
+    IfReadsWait,
 }
 
 /// Returns whether a leader should campaign for a new term, and can expect to win it.
 ///
 /// It should if it can have no lease in this term: a transfer has failed, or too many voters have
-/// turned out to lack store liveness. Every read would need read index, and change feeds would
-/// stand still. Likewise after an undetermined write is applied, because writes that are based on
-/// this term are rejected.
+/// turned out to lack store liveness or to be too slow for it. Every read would need read index,
+/// and change feeds would stand still. Likewise after an undetermined write is applied, because
+/// writes that are based on this term are rejected.
 pub(super) fn due_renewal(
     facts: &Facts<'_>,
     lease: &Lease,
@@ -74,6 +77,8 @@ pub(super) fn due_renewal(
         Renewal::AtOnce
     } else if lease.lacks_supporting_stores(facts) {
         Renewal::AfterLocks
+    } else if lease.has_slow_supporters(facts) {
+        Renewal::IfReadsWait
     } else {
         return None;
     };
@@ -115,7 +120,7 @@ fn response(facts: &Facts<'_>, context: &'static [u8]) -> Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, liveness};
+    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, liveness, second};
 
     #[test]
     fn transferee_must_be_a_responsive_voter_without_a_backlog() {
@@ -157,6 +162,41 @@ mod tests {
 
         lease.begin_term(&facts);
         assert!(!needs_term(&lease));
+    }
+
+    #[test]
+    fn leader_has_a_time_based_lease_only_while_a_quorum_is_slow() {
+        let fixture = Fixture::new();
+        let own_store = liveness(1);
+        let facts = Facts {
+            liveness: Some(&own_store),
+            ..fixture.leader()
+        };
+        let renewal = |lease: &Lease| {
+            due_renewal(&facts, lease, &Proposals::default(), &Membership::default())
+        };
+        let report = |store_id: u64, has_recurring_pauses: bool| {
+            let mut heartbeat = liveness(store_id).next_heartbeat(1);
+            heartbeat.slowness.has_recurring_pauses = has_recurring_pauses;
+            own_store.handle_heartbeat(&heartbeat, second(0));
+        };
+
+        let mut lease = Lease::new(facts.config.lease());
+        lease.begin_term(&facts);
+
+        report(2, true);
+        assert_eq!(renewal(&lease), None);
+        report(3, true);
+        assert_eq!(renewal(&lease), Some(Renewal::IfReadsWait));
+
+        lease.begin_term(&facts);
+        lease.try_switch_to_support(&facts);
+        assert!(!lease.uses_support());
+        assert_eq!(renewal(&lease), None);
+
+        report(3, false);
+        lease.try_switch_to_support(&facts);
+        assert!(lease.uses_support());
     }
 
     #[test]

@@ -323,3 +323,52 @@ fn released_follower_does_not_campaign_against_the_transferee() {
     env.steps(SOON);
     assert_eq!(env.cluster.leader(1), Some(2));
 }
+
+/// Takes `count` steps, before each of which these stores notice a pause of 700 ms.
+fn steps_with_pauses(env: &mut LivenessCluster, store_ids: &[u64], count: u32) {
+    const PAUSE: Duration = Duration::from_millis(700);
+
+    for _ in 0..count {
+        let now = env.cluster.now();
+
+        for store_id in store_ids {
+            let liveness = &env.stores[store_id];
+            liveness.record_sleep(now.checked_sub(PAUSE).unwrap());
+            liveness.record_wake(now);
+        }
+        env.steps(1);
+    }
+}
+
+#[test]
+fn leader_stays_without_support_while_all_stores_are_paused() {
+    let mut env = LivenessCluster::partitioned(&[(1, 2), (1, 3)]);
+    let term = env.cluster.peer(1, 1).term();
+
+    steps_with_pauses(&mut env, &[1, 2, 3], 4 * SOON);
+    assert!(env.cluster.peer(1, 1).is_leader());
+    assert_eq!(env.cluster.peer(2, 1).term(), term);
+    assert_eq!(env.cluster.peer(3, 1).term(), term);
+}
+
+#[test]
+fn paused_stores_replace_a_dead_leader_when_their_patience_ends() {
+    let mut env = LivenessCluster::partitioned(&[]);
+    env.stores.remove(&1);
+    env.cluster.crash(1, None);
+
+    steps_with_pauses(&mut env, &[2, 3], 8 * SOON);
+    assert!(matches!(env.cluster.leader(1), Some(2 | 3)));
+}
+
+#[test]
+fn healthy_store_replaces_a_dead_leader_at_once_with_the_vote_of_a_paused_one() {
+    for (paused, healthy) in [(2, 3), (3, 2)] {
+        let mut env = LivenessCluster::partitioned(&[]);
+        env.stores.remove(&1);
+        env.cluster.crash(1, None);
+
+        steps_with_pauses(&mut env, &[paused], SOON);
+        assert_eq!(env.cluster.leader(1), Some(healthy));
+    }
+}

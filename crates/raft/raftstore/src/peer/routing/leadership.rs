@@ -63,11 +63,17 @@ impl<L: RaftLog> Peer<L> {
             return;
         };
 
+        if renewal == Renewal::IfReadsWait && self.leader_reads.is_empty() {
+            return;
+        }
+
         let facts = self.group.facts();
         let hook = facts.meta.and_then(|meta| meta.hooks.term_renewal.as_ref());
 
         match (renewal, hook) {
-            (Renewal::AfterLocks, Some(hook)) => hook(facts.region_id(), facts.peer_id()),
+            (Renewal::AfterLocks | Renewal::IfReadsWait, Some(hook)) => {
+                hook(facts.region_id(), facts.peer_id());
+            }
             _ => self.group.renew_term(),
         }
     }

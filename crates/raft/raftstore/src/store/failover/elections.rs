@@ -5,6 +5,10 @@
 //! campaign one after another, in an order that each can compute and that differs between regions.
 //! The stores that the placement rules prefer as leaders come first. They start only when a quorum
 //! has withdrawn its support, because no candidate could win earlier.
+//!
+//! A store that was itself paused lately cannot tell a failed leader from a slow one, and would be
+//! no better. Its peers campaign only after the region has been quiet for the store's patience
+//! ([`Liveness::patience`]). They vote as always, so a healthy peer is not held up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,6 +62,30 @@ struct Election {
     defers_until: Instant,
     next_check: Instant,
     backoff: Backoff,
+    /// The number of peers whose turn comes before that of the local one.
+    peers_before: u32,
+    /// The local peer's term at the last check.
+    term: u64,
+    /// The last sign that the region has a leader or is electing one: the loss of the leader, a new
+    /// term or a local campaign. `None` if there has been none since the peer was loaded.
+    quiet_since: Option<Instant>,
+}
+
+impl Election {
+    /// Returns until when the local peer waits because its store was paused, if it still does.
+    fn patience_end(&self, liveness: &Liveness, now: Instant) -> Option<Instant> {
+        let quiet_since = self.quiet_since?;
+
+        let patience = liveness.patience(now);
+        if patience.is_zero() {
+            return None;
+        }
+
+        // The usual turns are shorter than a pause, and would not keep the candidates apart.
+        let turn = patience / 2;
+        let end = quiet_since + patience + turn * self.peers_before;
+        (now < end).then_some(end)
+    }
 }
 
 pub(super) struct Elections {
@@ -91,6 +119,11 @@ impl Elections {
         let rank = rank(region, &preference, self.shard.store_id(), cause);
         let wait = (TURN + network_time(region, liveness)) * rank.peers_before;
 
+        let quiet_since = match cause {
+            Cause::NoLeader => None,
+            Cause::SteppedDown(_) | Cause::StoreFailed(_) => Some(from),
+        };
+
         let mut election = Election {
             cause,
             turn: from,
@@ -98,6 +131,9 @@ impl Elections {
             defers_until: from,
             next_check: from,
             backoff: Backoff::new(peer.term()),
+            peers_before: rank.peers_before,
+            term: peer.term(),
+            quiet_since,
         };
         if rank.is_behind_preferred {
             election.wait_after_quorum = Some(wait);
@@ -144,9 +180,12 @@ impl Elections {
         self.by_region.contains_key(&region_id)
     }
 
-    pub(super) fn defers(&self, region_id: u64, now: Instant) -> bool {
-        let election = self.by_region.get(&region_id);
-        election.is_some_and(|election| now < election.defers_until)
+    pub(super) fn defers(&self, region_id: u64, liveness: &Liveness, now: Instant) -> bool {
+        let Some(election) = self.by_region.get(&region_id) else {
+            return false;
+        };
+
+        now < election.defers_until || election.patience_end(liveness, now).is_some()
     }
 
     pub(super) fn record_round_time(&mut self, time: Duration, now: Instant) {
@@ -214,6 +253,15 @@ impl Elections {
             return None;
         }
 
+        if peer.term() > election.term {
+            election.term = peer.term();
+            election.quiet_since = Some(now);
+        }
+        if let Some(end) = election.patience_end(liveness, now) {
+            // The patience ends early if the pauses do.
+            return Some(end.min(now + RECHECK_INTERVAL));
+        }
+
         let network = network_time(peer.region(), liveness);
         let delays = (self.round_time.get(now), network);
         if let Some(end) = election.backoff.pause(peer.term(), delays, now) {
@@ -230,6 +278,7 @@ impl Elections {
 
         if peer.can_lead() {
             peers.wake(region_id)?.campaign();
+            election.quiet_since = Some(now);
         }
 
         let peer = peers.get(region_id)?;

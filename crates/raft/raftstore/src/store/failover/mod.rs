@@ -152,7 +152,8 @@ impl Failover {
         self.partition
             .handle_changes(&changes.changed, liveness, now);
 
-        let leaderless = self.notify_peers(&changes, peers);
+        let is_patient = !liveness.patience(now).is_zero();
+        let leaderless = self.notify_peers(&changes, peers, is_patient);
         for failed in &changes.given_up {
             let (store_id, _) = failed;
             let regions = leaderless
@@ -181,6 +182,7 @@ impl Failover {
         &mut self,
         changes: &SupportChanges,
         peers: &mut PeerTable<impl RaftLog>,
+        is_patient: bool,
     ) -> Vec<(u64, Incarnation)> {
         let mut stores = changes.changed.clone();
         stores.extend(changes.given_up.iter().map(|(store_id, _)| *store_id));
@@ -198,8 +200,15 @@ impl Failover {
             };
             peer.abort_transfer_to_silent_store();
 
+            // On a slow store, support comes and goes. Only a message from a leader may restart the
+            // wait for an election, or that wait would never end.
+            let keeps_waiting =
+                is_patient && !peer.has_leader() && self.elections.is_pending(region_id);
+
             let mut failed = changes.given_up.iter().copied();
-            if let Some(incarnation) = failed.find(|store| peer.loses_leader_on(*store)) {
+            if let Some(incarnation) = failed.find(|store| peer.loses_leader_on(*store))
+                && !keeps_waiting
+            {
                 leaderless.push((region_id, incarnation));
             }
 
@@ -271,7 +280,9 @@ impl Failover {
 
     /// Returns whether the local peer still leaves the election to another peer.
     pub(super) fn defers_campaign(&self, region_id: u64, now: Instant) -> bool {
-        self.elections.defers(region_id, now)
+        self.liveness
+            .as_ref()
+            .is_some_and(|liveness| self.elections.defers(region_id, liveness, now))
     }
 
     /// Returns whether the region of `peer` has no leader, but is about to elect one.

@@ -4,6 +4,9 @@
 //! The other stores have elected new leaders by then. Raft's check quorum would take one or two
 //! election timeouts, and meanwhile every request here would wait for the partition to heal. Safety
 //! does not depend on this: the leases have already expired.
+//!
+//! Support also lapses when stores are only slow. Nobody elects a new leader then, so the leaders
+//! stay, and a partition is left to check quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,6 +91,13 @@ impl Partition {
             return Vec::new();
         }
 
+        if is_slowness_to_blame(liveness, now) {
+            for end in self.in_grace.values_mut() {
+                *end = (now + GRACE).max(*end);
+            }
+            return Vec::new();
+        }
+
         self.in_grace.retain(|_, end| now < *end);
         fail_point!("raftstore_partitioned_leader_stays", |_| Vec::new());
 
@@ -114,4 +124,17 @@ impl Partition {
         }
         regions
     }
+}
+
+/// Returns whether pauses explain the missing support: those of this store, or of all the stores
+/// that give none.
+fn is_slowness_to_blame(liveness: &Liveness, now: Instant) -> bool {
+    if !liveness.patience(now).is_zero() {
+        return true;
+    }
+
+    let missing = liveness.missing_supporters();
+    let is_slow = |store_id: &u64| liveness.has_recurring_pauses(*store_id);
+
+    !missing.is_empty() && missing.iter().all(is_slow)
 }
