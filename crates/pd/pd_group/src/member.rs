@@ -28,7 +28,7 @@ use crate::metadata::{Metadata, REGION};
 use crate::watchdog::until_stuck;
 
 /// The election timeout for members on one site. A new leader is elected about 1 s after the old
-/// one fails.
+/// one fails. A member that has stalled lately waits longer.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 /// Ticks per election timeout.
 const ELECTION_TICKS: usize = 12;
@@ -150,6 +150,7 @@ impl<E: KvEngine> Member<E> {
             config: Config {
                 tick_interval: start.election_timeout / ELECTION_TICKS as u32,
                 election_ticks: ELECTION_TICKS,
+                adapts_election_timeout: true,
                 // Only the leader checks this. Members of every release accept such entries.
                 entry_max_bytes: BATCH_BYTES_MAX,
                 ..Config::default()
@@ -304,7 +305,7 @@ impl<E: KvEngine> LeaderTask<E> {
         tracing::info!(member_id = self.id, term, "became PD leader");
         self.instance.send_replace(Some(Arc::clone(&instance)));
 
-        let stuck = Box::pin(until_stuck(&self.engine, &*metadata, &self.runtime.timer));
+        let stuck = Box::pin(until_stuck(&self.engine, &*metadata, &self.runtime));
         let fence_request = Box::pin(self.fence_requests.next());
 
         match select(select(until_failed.wait(), stuck), fence_request).await {

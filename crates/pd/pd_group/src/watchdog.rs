@@ -2,18 +2,22 @@
 //!
 //! Its Raft peer is stuck too, and never learns that the others have elected a successor. Calls
 //! would wait there without end.
+//!
+//! A leader whose Raft peer is slow but runs gets more time, because a restart of PD would only add
+//! work. Timestamps do not depend on this: each one needs the lease or a quorum's confirmation.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use engine_traits::KvEngine;
 use pd_etcd::meta_store::MetaStore;
 use raftkv::RaftEngine;
-use runtime::Timer;
+use runtime::Runtime;
 
 use crate::metadata::REGION;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long a quorum may take to confirm the leadership.
+/// How long a quorum may take to confirm the leadership of a member that has not stalled.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 /// The leader hands over after so many checks at which only its own disk held back a write.
 const STALLED_CHECKS_MAX: u32 = 4;
@@ -22,9 +26,12 @@ const STALLED_CHECKS_MAX: u32 = 4;
 pub(crate) async fn until_stuck<E: KvEngine>(
     engine: &RaftEngine<E>,
     metadata: &dyn MetaStore,
-    timer: &Timer,
+    runtime: &Runtime,
 ) {
-    let (mut applied_before, mut stalled_checks) = (0, 0);
+    let timer = &runtime.timer;
+    let mut applied_before = 0;
+    let mut stalled_checks = 0;
+
     loop {
         timer.sleep(INTERVAL).await;
         let check = async {
@@ -33,7 +40,7 @@ pub(crate) async fn until_stuck<E: KvEngine>(
             }
             engine.region_status(REGION).await
         };
-        let Ok(Some(status)) = timer.timeout(CONFIRM_MAX, check).await else {
+        let Some(status) = unless_overdue(check, engine, runtime).await else {
             return;
         };
         let applied = status.apply_state.get_applied_index();
@@ -54,6 +61,30 @@ pub(crate) async fn until_stuck<E: KvEngine>(
                     .timeout(CONFIRM_MAX, engine.transfer_leader(REGION, next.peer_id))
                     .await,
             );
+        }
+    }
+}
+
+/// Returns the result of `check`, or `None` if it takes too long.
+async fn unless_overdue<T, E: KvEngine>(
+    check: impl Future<Output = Option<T>>,
+    engine: &RaftEngine<E>,
+    runtime: &Runtime,
+) -> Option<T> {
+    let mut check = pin!(check);
+    let mut waited = Duration::ZERO;
+
+    loop {
+        if let Ok(result) = runtime.timer.timeout(INTERVAL, check.as_mut()).await {
+            return result;
+        }
+
+        // A pause of this process counts as one interval, however long it was.
+        waited += INTERVAL;
+
+        let now = runtime.clock.now();
+        if waited >= CONFIRM_MAX + engine.meta().election_timeout_extension(now) {
+            return None;
         }
     }
 }

@@ -12,6 +12,9 @@ pub struct Config {
     /// The election timeout: a follower campaigns after one to two times this many ticks without a
     /// message from the leader. Must be the same on all stores of a cluster. Default 10.
     pub election_ticks: usize,
+    /// Whether the election timeout grows after the store has stalled, for a timeout that is too
+    /// short for an overloaded machine. Leases and vote guards stay as they are. Default false.
+    pub adapts_election_timeout: bool,
     /// A peer without a leader sends a stale peer check to the other peers each time this many
     /// ticks have passed. Default 60.
     pub missing_leader_ticks: usize,
@@ -55,6 +58,7 @@ impl Default for Config {
             tick_interval: Duration::from_secs(1),
             heartbeat_ticks: 2,
             election_ticks: 10,
+            adapts_election_timeout: false,
             missing_leader_ticks: 60,
             max_clock_drift: liveness::CLOCK_DRIFT_MAX,
             entry_max_bytes: 8 << 20,

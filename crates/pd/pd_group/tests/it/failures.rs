@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use pd::{PdConfig, PdInstance};
 use runtime::Stepper;
@@ -144,4 +145,35 @@ fn timestamps_increase_and_ids_are_unique_under_faults() {
         leaders as u64 > seeds * 3 / 2,
         "the leadership hardly moved: {leaders}"
     );
+}
+
+/// A round trip then takes longer than the election timeout and than the watchdog's limit.
+#[test]
+fn leader_keeps_serving_while_all_members_are_paused_in_turn() {
+    const PAUSE: Duration = Duration::from_millis(2_500);
+    const RUN: Duration = Duration::from_millis(100);
+    const CYCLES: usize = 30;
+
+    let group = Group::new(&Stepper::new(1), &MEMBERS, PdConfig::default());
+    let timer = group.stepper.runtime().timer;
+
+    let pause_in_turn = async |id: u64, position: u32| {
+        // All members stop at once, so that none is healthy while the leader is paused.
+        group.pause(id, PAUSE + PAUSE / 3 * position).await;
+
+        for _ in 0..CYCLES {
+            timer.sleep(RUN).await;
+            group.pause(id, PAUSE).await;
+        }
+    };
+
+    group.stepper.block_on(async {
+        let (_, before) = group.leader().await;
+
+        let members = MEMBERS.into_iter().zip(0..);
+        join_all(members.map(|(id, position)| pause_in_turn(id, position))).await;
+
+        let (_, after) = group.leader().await;
+        assert!(Arc::ptr_eq(&before, &after), "PD was restarted");
+    });
 }

@@ -206,6 +206,10 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
     }
 
     fn tick(&mut self, now: Instant) {
+        if self.shared.config.adapts_election_timeout {
+            self.record_stall(now);
+        }
+
         self.ticks += 1;
         self.next_tick = now + self.shared.config.tick_interval;
         self.store.tick(now);
@@ -214,6 +218,17 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             self.collect_logs(now, is_due);
         }
         self.expire_transfers(now);
+    }
+
+    /// Measures how slow this store is, at a tick. A pause or an inline fsync makes the tick late.
+    /// An fsync on a log writer does not, but holds back this store's votes and responses.
+    fn record_stall(&self, now: Instant) {
+        let log_busy_since = self.store.log_busy_since().unwrap_or(now);
+        let stalled_since = log_busy_since.min(self.next_tick);
+
+        self.store
+            .meta()
+            .record_event_loop_stall(now - stalled_since, now);
     }
 
     fn collect_logs(&mut self, now: Instant, is_regular: bool) {

@@ -25,13 +25,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use engine_traits::CorruptFile;
 use fail::fail_point;
 use kv::space::Deleted;
 use kvproto_messages::metapb::{Region, Store};
 use kvproto_messages::pdpb::StoreStats;
-use liveness::{Liveness, SupportChanges};
+use liveness::{Liveness, Stalls, SupportChanges};
 use parking_lot::Mutex;
 use runtime::Instant;
 use txn_types::KeyRange;
@@ -77,6 +78,8 @@ pub struct StoreMeta {
     /// Serializes the updates of the heartbeat targets and the distribution of support changes.
     liveness_updates: Mutex<()>,
     pub(crate) guard_marker: Mutex<GuardMarker>,
+    /// Empty unless [`Config::adapts_election_timeout`](crate::Config::adapts_election_timeout).
+    event_loop_stalls: Mutex<Stalls>,
 }
 
 #[derive(Default)]
@@ -138,7 +141,18 @@ impl StoreMeta {
             liveness: OnceLock::new(),
             liveness_updates: Mutex::default(),
             guard_marker: Mutex::default(),
+            event_loop_stalls: Mutex::default(),
         }
+    }
+
+    /// Records that an event loop or its log writes have been held up for `length` until `now`.
+    pub fn record_event_loop_stall(&self, length: Duration, now: Instant) {
+        self.event_loop_stalls.lock().record(length, now);
+    }
+
+    /// Returns by how much such stalls extend the election timeout. Zero for a healthy store.
+    pub fn election_timeout_extension(&self, now: Instant) -> Duration {
+        self.event_loop_stalls.lock().patience(now)
     }
 
     /// Records PD's cluster version, which may rule out a TiKV store.

@@ -3,10 +3,13 @@
 //! Each of them ends by overriding the randomized election timeout. raft-rs draws that from the
 //! system's randomness whenever the role changes, and a run would not be reproducible.
 
+use std::time::Duration;
+
 use kvproto_messages::eraftpb::{Message, MessageType};
 use kvproto_messages::metapb::PeerRole;
 use raft::StateRole;
 use raft_log_engine::RaftLog;
+use runtime::Instant;
 
 use super::RaftGroup;
 use crate::members;
@@ -47,6 +50,46 @@ impl<L: RaftLog> RaftGroup<L> {
         let raft = &self.node.raft;
 
         !self.is_leader() && raft.election_elapsed + 1 >= raft.randomized_election_timeout()
+    }
+
+    /// Returns whether the next tick would end the election timeout, but `extension` has not passed
+    /// yet. At that end a leader checks its quorum, and any other peer campaigns.
+    ///
+    /// No lease depends on either: a leader's lease expires by its own clock, and a later campaign
+    /// only keeps a follower's promise for longer.
+    pub(in crate::peer) fn extends_election_timeout(
+        &mut self,
+        extension: Duration,
+        now: Instant,
+    ) -> bool {
+        let raft = &self.node.raft;
+        let ticks_min = raft.election_timeout();
+        let ticks = match raft.state {
+            StateRole::Leader => ticks_min,
+            _ => raft.randomized_election_timeout(),
+        };
+
+        let is_due = raft.election_elapsed + 1 >= ticks;
+        let extended_since = self.timeout_extended_since.take().unwrap_or(now);
+        if !is_due {
+            return false;
+        }
+
+        // The extension is randomized like the timeout, so that the candidates stay apart.
+        let extension = extension.mul_f64(ticks as f64 / ticks_min as f64);
+        if now >= extended_since + extension {
+            return false;
+        }
+
+        self.timeout_extended_since = Some(extended_since);
+        true
+    }
+
+    /// Keeps the next tick of this leader from checking its quorum. The one after it would.
+    pub(in crate::peer) fn postpone_check_quorum(&mut self) {
+        let raft = &mut self.node.raft;
+
+        raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
     }
 
     pub(in crate::peer) fn tick(&mut self) {

@@ -136,6 +136,7 @@ impl<L: RaftLog> RaftGroup<L> {
             shared_applied_index: Default::default(),
             liveness: None,
             elections: 0,
+            timeout_extended_since: None,
         };
         group.set_election_timeout();
         Ok(group)

@@ -18,6 +18,7 @@ use kvproto_messages::raft_serverpb::MergeState;
 use liveness::Liveness;
 use raft::{Raft, RawNode, StateRole};
 use raft_log_engine::RaftLog;
+use runtime::Instant;
 
 use super::{Facts, OutgoingSnapshot, StoreContext};
 use crate::apply::Apply;
@@ -36,6 +37,8 @@ pub(super) struct RaftGroup<L: RaftLog> {
     liveness: Option<Arc<Liveness>>,
     /// The elections that this peer has started since it last won one.
     elections: u64,
+    /// When the election timeout would have ended, while a slow store extends it.
+    timeout_extended_since: Option<Instant>,
 }
 
 impl<L: RaftLog> RaftGroup<L> {

@@ -1,5 +1,7 @@
 //! Routes a tick to the parts that count time.
 
+use std::time::Duration;
+
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
@@ -9,11 +11,12 @@ use crate::peer::{Flow, Notice, Peer, hibernation};
 impl<L: RaftLog> Peer<L> {
     /// Advances the peer by one tick.
     pub fn tick(&mut self, now: Instant) {
-        self.tick_on_store(now, true);
+        self.tick_on_store(now, true, Duration::ZERO);
     }
 
-    /// Like [`tick`](Self::tick), but an election timeout waits until the store `may_campaign`.
-    pub(crate) fn tick_on_store(&mut self, now: Instant, may_campaign: bool) {
+    /// Like [`tick`](Self::tick), but an election timeout waits until the store `may_campaign`,
+    /// and lasts longer by the `extension` of a slow store.
+    pub(crate) fn tick_on_store(&mut self, now: Instant, may_campaign: bool, extension: Duration) {
         let facts = self.group.facts();
         self.merge_preparation.tick();
         self.merge_source.tick(&facts);
@@ -35,7 +38,7 @@ impl<L: RaftLog> Peer<L> {
 
         if !self.is_stopped() {
             self.tick_apply(now);
-            self.tick_raft(now, may_campaign);
+            self.tick_raft(now, may_campaign, extension);
         }
     }
 
@@ -52,7 +55,7 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
-    fn tick_raft(&mut self, now: Instant, may_campaign: bool) {
+    fn tick_raft(&mut self, now: Instant, may_campaign: bool, extension: Duration) {
         self.role.add_leaderless_ticks(1);
         self.vote_guard.tick();
 
@@ -62,6 +65,17 @@ impl<L: RaftLog> Peer<L> {
                 self.vote_guard.request_probe();
             }
             return;
+        }
+
+        if self.group.extends_election_timeout(extension, now) {
+            if !self.is_leader() {
+                // A peer that has not stalled campaigns on time, and must get this one's vote.
+                self.group.expire_election_timer();
+                return;
+            }
+
+            // The leader goes on ticking, because it must send its heartbeats.
+            self.group.postpone_check_quorum();
         }
 
         if self.group.is_election_due() && !(may_campaign && self.can_campaign()) {

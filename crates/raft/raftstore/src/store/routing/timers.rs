@@ -28,19 +28,20 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
         let regions = self.peers.begin_tick(self.ticks);
         let may_vote = self.vote_delay.may_vote(now);
+        let extension = self.shard.meta().election_timeout_extension(now);
         for region_id in regions {
-            self.tick_region(region_id, may_vote, now);
+            self.tick_region(region_id, may_vote, extension, now);
         }
     }
 
-    fn tick_region(&mut self, region_id: u64, may_vote: bool, now: Instant) {
+    fn tick_region(&mut self, region_id: u64, may_vote: bool, extension: Duration, now: Instant) {
         let Some(peer) = self.peers.get_mut(region_id) else {
             return;
         };
 
         // A candidate votes for itself.
         let may_campaign = may_vote && !self.failover.defers_campaign(region_id, now);
-        peer.tick_on_store(now, may_campaign);
+        peer.tick_on_store(now, may_campaign, extension);
 
         if peer.misses_leader() {
             self.output
