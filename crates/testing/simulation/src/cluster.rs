@@ -170,7 +170,7 @@ pub(crate) struct Cluster {
     stepper: Stepper,
     nodes: Mutex<BTreeMap<u64, Node>>,
     /// Stores up to this id run without store liveness, like TiKV's.
-    without_liveness: u64,
+    without_liveness: AtomicU64,
     /// Whether the stores serve change feeds.
     has_feeds: bool,
     pub(crate) gaps: RecordedGaps,
@@ -193,6 +193,8 @@ impl Cluster {
     pub(crate) fn new(stepper: &Stepper, scenario: Scenario) -> Arc<Self> {
         let runtime = stepper.runtime();
         let start = match runtime.rng.below(8) {
+            // That scenario halts the scheduling, so its region would never grow.
+            _ if scenario == Scenario::AllSlow => growth::Start::ThreeVoters,
             0 => growth::Start::GrowingIdle,
             1 => growth::Start::GrowingUnderFaults,
             _ => growth::Start::ThreeVoters,
@@ -220,7 +222,7 @@ impl Cluster {
         let cluster = Arc::new(Cluster {
             start,
             sizes: Sizes::choose(&runtime.rng),
-            without_liveness,
+            without_liveness: AtomicU64::new(without_liveness),
             has_feeds: scenario == Scenario::Watch,
             gaps: Mutex::default(),
             pd: PdCluster::new(stepper),
@@ -243,7 +245,16 @@ impl Cluster {
 
     /// Returns whether a store neither sends nor handles liveness heartbeats.
     pub(crate) fn lacks_liveness(&self, store_id: u64) -> bool {
-        store_id <= self.without_liveness
+        store_id <= self.without_liveness.load(Ordering::Relaxed)
+    }
+
+    /// Restarts all stores. Those with ids up to `without_liveness` then lack store liveness.
+    pub(crate) fn restart_stores(self: &Arc<Self>, without_liveness: u64) {
+        (1..=STORES).for_each(|store_id| self.crash(store_id));
+
+        self.without_liveness
+            .store(without_liveness, Ordering::Relaxed);
+        (1..=STORES).for_each(|store_id| self.start(store_id));
     }
 
     /// Returns true with probability `1 / one_in` while faults are being injected.

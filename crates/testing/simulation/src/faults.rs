@@ -12,6 +12,7 @@ use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
 use txn_types::Key;
 
+use crate::all_slow;
 use crate::cluster::{Cluster, Disk, Running, STORES, peer};
 use crate::merges;
 use crate::pd_cluster::Route;
@@ -127,7 +128,12 @@ async fn inject_one(cluster: &Arc<Cluster>) {
             cluster.count("PD fault injected");
         }
         64..68 => cluster.pd.heal(),
-        68..74 => {
+        68..69 => {
+            let length = Duration::from_millis(cluster.rng.below(6_000));
+            let slowness = all_slow::inject(cluster.clone(), length);
+            drop(cluster.runtime.spawner.spawn(slowness));
+        }
+        69..74 => {
             let length = Duration::from_millis(cluster.rng.below(4_000));
             cluster.log_event(format!("store {store_id} is paused for {length:?}"));
             cluster.count("store paused");

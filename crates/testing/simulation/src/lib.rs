@@ -6,6 +6,7 @@
 )]
 
 mod admin;
+mod all_slow;
 mod application;
 mod bank;
 mod client;

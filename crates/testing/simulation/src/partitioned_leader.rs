@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use test_tools::requests;
 
+use crate::all_slow;
 use crate::client::{Client, Reply};
 use crate::cluster::STORES;
 
@@ -16,6 +17,10 @@ pub(crate) async fn check(client: &Client) {
     if (1..=STORES).any(|store_id| cluster.lacks_liveness(store_id)) || !cluster.rng.chance(1, 3) {
         return;
     }
+
+    // A store that was paused lately blames itself for the missing support.
+    all_slow::until_forgotten(cluster).await;
+
     let Some(route) = cluster.pd.route(KEY, &cluster.rng) else {
         return;
     };

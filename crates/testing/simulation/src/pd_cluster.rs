@@ -269,6 +269,10 @@ impl PdCluster {
         pd.configure(settings).await.unwrap();
     }
 
+    pub(crate) fn members(&self) -> &Group {
+        &self.members
+    }
+
     /// Stops or resumes the planning of operators, retrying until PD is available.
     pub(crate) async fn halt_scheduling(&self, is_halted: bool) {
         self.configure(json!({ "halt-scheduling": is_halted }))

@@ -23,7 +23,7 @@ use crate::replicas;
 use crate::slow_disks;
 use crate::stalled_split;
 use crate::workloads::Workloads;
-use crate::{admin, ingest, operations, races, rules, unsafe_recovery, watch};
+use crate::{admin, all_slow, ingest, operations, races, rules, unsafe_recovery, watch};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
@@ -50,6 +50,8 @@ pub enum Scenario {
     Ingest,
     /// Watches follow the clients' changes and range deletions under faults.
     Watch,
+    /// All servers are paused in turn, and goodput is compared with and without store liveness.
+    AllSlow,
 }
 
 impl Scenario {
@@ -63,6 +65,7 @@ impl Scenario {
             Scenario::Regions => "SCENARIO=regions ",
             Scenario::Ingest => "SCENARIO=ingest ",
             Scenario::Watch => "SCENARIO=watch ",
+            Scenario::AllSlow => "SCENARIO=all-slow ",
         };
         format!("{variable}cargo xtask sim --seed {seed}")
     }
@@ -144,6 +147,7 @@ async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
         }
         Scenario::Ingest => ingest::run(&client).await,
         Scenario::Watch => watch::run(&client).await,
+        Scenario::AllSlow => all_slow::run(&client).await,
     }
 }
 

@@ -291,6 +291,11 @@ const RECOVERY_MUTANTS: [(&str, &str); 4] = [
     ),
 ];
 
+const ALL_SLOW_MUTANTS: [(&str, &str); 1] = [(
+    "liveness_stalls_ignored",
+    "servers that are all slow replace each other's leaders",
+)];
+
 /// Returns each mutant's scenario, fail point and description.
 pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'static str)> {
     let lists = [
@@ -301,6 +306,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
         (Scenario::Watch, &WATCH_MUTANTS),
         (Scenario::Operations, &OPERATIONS_MUTANTS),
         (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
+        (Scenario::AllSlow, &ALL_SLOW_MUTANTS),
     ];
     lists.into_iter().flat_map(|(scenario, list)| {
         list.iter()

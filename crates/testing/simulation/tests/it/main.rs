@@ -18,7 +18,8 @@ use test_tools::tier;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
-const REACHED: [&str; 55] = [
+const REACHED: [&str; 56] = [
+    "all servers slow",
     "application committed",
     "application crashed",
     "application dropped a commit",

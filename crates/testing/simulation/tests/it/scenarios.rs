@@ -94,3 +94,12 @@ fn watches_rebuild_their_ranges_under_faults() {
     // Only about one seed in twenty has a congested subscription.
     check(Scenario::Watch, 1..=8, &events);
 }
+
+#[test]
+fn store_liveness_costs_no_goodput_while_all_servers_are_slow() {
+    let events = [
+        "goodput compared on slow servers",
+        "leader of hibernated regions crashed",
+    ];
+    check(Scenario::AllSlow, 1..=3, &events);
+}
