@@ -8,6 +8,7 @@
 )]
 
 mod access;
+mod all_slow;
 mod bad_input;
 mod broken_snapshot;
 mod bulk;
