@@ -38,6 +38,7 @@ const RESERVED: &[Reserved] = &[
             "service",
             "server",
             "sst_importer",
+            "test_cluster",
             "test_support",
             "tikv-ctl",
         ],

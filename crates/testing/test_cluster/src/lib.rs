@@ -3,12 +3,15 @@
 
 mod addresses;
 pub mod binaries;
+pub mod careless;
 mod cluster;
 mod ctl_output;
 mod event_stream;
 mod http;
+mod memory_cgroup;
 pub mod pd_api;
 mod pd_server;
+mod peak_memory;
 mod ports;
 mod process;
 mod process_clocks;
@@ -23,7 +26,9 @@ pub use cluster::Cluster;
 pub use ctl_output::last_document;
 pub use event_stream::{Event, EventStream};
 pub use http::{Response, exchange, get, request};
+pub use memory_cgroup::MemoryCgroup;
 pub use pd_server::PdServer;
+pub use peak_memory::PeakMemory;
 pub use ports::{FixedPorts, free_address, ports_in_a_row};
 pub use process::Process;
 pub use process_clocks::ProcessClocks;

@@ -1,0 +1,101 @@
+//! Many pessimistic transactions on one key.
+
+use anyhow::ensure;
+use futures::future::try_join_all;
+use kvproto::kvrpcpb::{Op, PessimisticLockRequest, PessimisticLockWakeUpMode};
+use test_tools::requests;
+
+use super::store::txn_prefix;
+use super::target::TIMEOUT;
+use super::{KeyKind, Outcome, Region, Target};
+use crate::Wait;
+
+const TIMEOUT_MS: u64 = TIMEOUT.as_secs() * 1000;
+
+fn lock_request(key: &[u8], start_ts: u64) -> PessimisticLockRequest {
+    let mut request = requests::pessimistic_lock([key], start_ts, start_ts);
+    request.set_lock_ttl(TIMEOUT_MS);
+    request
+}
+
+async fn unlock(region: &Region<'_>, key: &[u8], start_ts: u64) -> anyhow::Result<()> {
+    let request = requests::pessimistic_rollback([key], start_ts, start_ts);
+
+    let response = region.call(request).await?;
+    ensure!(response.errors.is_empty(), "{:?}", response.errors);
+    Ok(())
+}
+
+/// The transactions take the lock one after another, and then release it.
+pub(super) async fn share_one_key(
+    target: &Target,
+    name: &str,
+    count: usize,
+) -> anyhow::Result<Outcome> {
+    let key = txn_prefix(target, name);
+    let region = Region::of(target, KeyKind::Txn, &key);
+    let first_ts = target.timestamps(count).await?;
+
+    let mut holders = Vec::new();
+    let mut outcome = Outcome::Served;
+
+    for start_ts in (first_ts..).take(count) {
+        let mut request = lock_request(&key, start_ts);
+        request.mutations[0].set_op(Op::SharedPessimisticLock);
+
+        outcome = Outcome::of(async {
+            let response = region.call(request).await?;
+            ensure!(response.errors.is_empty(), "{:?}", response.errors);
+            Ok(())
+        })
+        .await?;
+        if outcome.is_rejection() {
+            break;
+        }
+        holders.push(start_ts);
+    }
+
+    for start_ts in holders {
+        unlock(&region, &key, start_ts).await?;
+    }
+    Ok(outcome)
+}
+
+/// All transactions ask for the lock at once, and each releases it as soon as it has it.
+pub(super) async fn wait_for_one_key(
+    target: &Target,
+    name: &str,
+    count: usize,
+) -> anyhow::Result<Outcome> {
+    let key = txn_prefix(target, name);
+    let region = Region::of(target, KeyKind::Txn, &key);
+    let first_ts = target.timestamps(count).await?;
+
+    // Otherwise each waiter would locate the region, on a connection of its own.
+    region.leader().await?;
+
+    let waiters = (first_ts..)
+        .take(count)
+        .map(|start_ts| Outcome::of(lock_and_unlock(&region, &key, start_ts)));
+    Ok(Outcome::of_all(try_join_all(waiters).await?))
+}
+
+async fn lock_and_unlock(region: &Region<'_>, key: &[u8], start_ts: u64) -> anyhow::Result<()> {
+    let mut request = lock_request(key, start_ts);
+    request.set_wait_timeout(TIMEOUT_MS as i64);
+    // The store hands the lock to the next waiter, instead of waking all of them for a retry.
+    request.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
+
+    let mut wait = Wait::up_to(TIMEOUT);
+    loop {
+        let response = region.call(request.clone()).await?;
+        let Some(error) = response.errors.first() else {
+            return unlock(region, key, start_ts).await;
+        };
+
+        // The store may end a wait early, and a client then waits again.
+        let may_retry = error.has_locked() || error.has_conflict();
+        ensure!(may_retry && !wait.is_over(), "{error:?}");
+        wait.until_next_poll().await;
+    }
+}
