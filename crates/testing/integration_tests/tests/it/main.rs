@@ -12,6 +12,7 @@ mod all_slow;
 mod bad_input;
 mod broken_snapshot;
 mod bulk;
+mod careless_clients;
 mod catch_up;
 mod change_feed;
 mod clients;
