@@ -1,4 +1,4 @@
-//! All servers are slow: each store and PD member runs for 0.1 s after each pause of 0.7 s, in turn.
+//! All servers are slow: each store and PD member runs for 0.1 s after a pause of 0.7 s, in turn.
 //!
 //! No server is better off, so store liveness must not cost goodput: clients get at least 0.8 of
 //! what they get from the same cluster without it. Soon afterwards, failover is fast again.
