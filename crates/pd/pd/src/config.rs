@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pd_etcd::EtcdLimits;
+use runtime::quota::Quota;
 use security::Security;
 
 use crate::{Error, FatalHandler, Result};
@@ -43,6 +44,9 @@ pub struct PdConfig {
     pub grpc_concurrent_streams: i32,
     /// The memory in bytes that gRPC may use for all connections. Default 512 MiB.
     pub grpc_memory_quota: usize,
+    /// The memory for large requests, unread responses and etcd watchers. Default: a quota of its
+    /// own, of 256 MiB.
+    pub memory: Quota,
     /// The limits of the etcd store.
     pub etcd: EtcdLimits,
     /// How long old versions stay readable while no client runs GC; 0 leaves GC to clients. Default
@@ -79,6 +83,7 @@ impl Default for PdConfig {
             grpc_threads: 1,
             grpc_concurrent_streams: 1024,
             grpc_memory_quota: 512 << 20,
+            memory: Quota::root("pd", 256 << 20),
             etcd: EtcdLimits::default(),
             gc_life_time: Duration::from_secs(600),
             gc_run_interval: Duration::from_secs(300),

@@ -17,6 +17,7 @@ use crate::instance::PdInstance;
 use crate::members::Group;
 use crate::port::Backend;
 use crate::recipient::guard_routes;
+use crate::service::idle_watchers;
 use crate::{Error, PdConfig, Result, access_control, health, http};
 
 /// The new calls that gRPC can hand to a thread at once. Debian's gRPC visits every slot in each
@@ -103,6 +104,9 @@ impl Frontend {
         );
         let spreading = access_control::run(Arc::clone(shared));
         drop(shared.runtime.spawner.spawn(spreading));
+
+        let waking = idle_watchers::run(Arc::clone(shared));
+        shared.watch_worker.spawn(waking);
 
         let policies = access_policy::service(
             shared.cluster_id,

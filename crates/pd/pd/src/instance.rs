@@ -25,11 +25,13 @@ use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::Gate;
 use serde_json::{Map, Value};
 
+use crate::memory::Memory;
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
 use crate::recovery::AcceptedLosses;
 use crate::service::{Service, Shared};
+use crate::worker::Worker;
 use crate::{PdConfig, Result, Stage, health, members, recovery};
 use pd_health::Report;
 use pd_scheduler::FileSettings;
@@ -106,6 +108,10 @@ impl PdInstance {
             monitor: health::Monitor::new(store),
             recovery: Default::default(),
             request_units: Default::default(),
+            memory: Memory::new(config.memory.clone(), runtime.timer.clone()),
+            scan_worker: Worker::start("pd-scan", runtime, stopped.clone()),
+            watch_worker: Worker::start("pd-watch", runtime, stopped.clone()),
+            idle_watchers: Default::default(),
             separate_keyspaces: config.separate_keyspaces,
             runtime: runtime.clone(),
             stop: stopped,

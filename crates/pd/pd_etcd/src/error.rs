@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use runtime::quota::QuotaExceeded;
+
 use crate::EtcdError;
 
 /// Called once when a disk write fails. The state of the disk is unknown from then on.
@@ -83,6 +85,9 @@ pub enum Error {
     /// The queue of metadata changes is full.
     #[error("too many metadata changes are waiting")]
     Busy,
+    /// A large request or response does not fit into PD's memory quota.
+    #[error("{0}: read the pending responses, or retry later")]
+    MemoryQuota(QuotaExceeded),
     /// PD has not started yet, or is stopping.
     #[error("server not started")]
     Stopped,

@@ -32,6 +32,13 @@ pub struct EventBatch {
     pub next_revision: i64,
 }
 
+impl EventBatch {
+    /// Returns the approximate size of the events.
+    pub fn bytes(&self) -> usize {
+        self.events.iter().map(event_bytes).sum()
+    }
+}
+
 impl EtcdState {
     /// Returns the events from revision `from` on, up to the current revision or about `bytes_max`.
     /// A revision is never split across batches. A batch may be empty although later ones are not.
@@ -40,6 +47,18 @@ impl EtcdState {
         filter: &WatchFilter,
         from: i64,
         bytes_max: usize,
+    ) -> EtcdResult<EventBatch> {
+        self.events_within(filter, from, bytes_max, usize::MAX)
+    }
+
+    /// Like [`EtcdState::events`], but fails with [`EtcdError::ResponseTooLarge`] as soon as the
+    /// last revision takes the batch above `response_bytes_max`.
+    pub fn events_within(
+        &self,
+        filter: &WatchFilter,
+        from: i64,
+        bytes_max: usize,
+        response_bytes_max: usize,
     ) -> EtcdResult<EventBatch> {
         if from < self.compacted {
             return Err(EtcdError::Compacted {
@@ -62,6 +81,9 @@ impl EtcdState {
                 if let Some(event) = self.event_at(filter, key, entry.revision) {
                     bytes += event_bytes(&event);
                     batch.events.push(event);
+                }
+                if bytes > response_bytes_max {
+                    return Err(EtcdError::ResponseTooLarge);
                 }
             }
         }

@@ -13,7 +13,7 @@ use kvproto_messages::etcdserverpb::{
 
 use super::key_range::KeyRange;
 use super::live_keys::{Block, Summary};
-use super::store::{EtcdState, Found, Version};
+use super::store::{EtcdState, Found, Version, write_bytes};
 use super::{EtcdError, EtcdResult};
 
 /// The number of keys that a transaction may scan, in addition to two passes over the whole store.
@@ -37,7 +37,16 @@ impl ScannedKeys {
 impl EtcdState {
     /// Reads a range. Only the revision is set in the response header.
     pub fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
-        let bytes_max = self.limits.response_bytes_max;
+        self.range_within(request, usize::MAX)
+    }
+
+    /// Like [`EtcdState::range`], but a response above `bytes_max` is too large as well.
+    pub fn range_within(
+        &self,
+        request: &RangeRequest,
+        bytes_max: usize,
+    ) -> EtcdResult<RangeResponse> {
+        let bytes_max = bytes_max.min(self.limits.response_bytes_max);
 
         self.read_range(request, bytes_max, &ScannedKeys::default())
     }
@@ -254,8 +263,10 @@ pub(super) fn range_response<'a>(
     };
     let matching = found.filter(|found| passes_filters(request, found));
 
-    // One key beyond the limit shows whether there are more.
-    let mut page = first_in_order(request, matching, limit.saturating_add(1));
+    // One key beyond the limit shows whether there are more. The scan also ends where even empty
+    // keys would make the response too large.
+    let fitting_keys_max = bytes_max / write_bytes(0, 0);
+    let mut page = first_in_order(request, matching, limit.min(fitting_keys_max) + 1);
     response.set_more(page.len() > limit);
     page.truncate(limit);
 
@@ -276,7 +287,7 @@ pub(super) fn check_size<'a>(
     bytes_max: usize,
 ) -> EtcdResult<usize> {
     let bytes = found
-        .map(|found| super::store::write_bytes(found.key.len(), found.value.len()))
+        .map(|found| write_bytes(found.key.len(), found.value.len()))
         .sum();
     if bytes > bytes_max {
         return Err(EtcdError::ResponseTooLarge);

@@ -45,11 +45,23 @@ impl EtcdState {
 
     /// Plans a transaction. A read-only transaction has no changes.
     pub fn plan_txn(&self, request: &TxnRequest) -> EtcdResult<(Vec<EtcdChange>, TxnResponse)> {
+        self.plan_txn_within(request, usize::MAX)
+    }
+
+    /// Like [`EtcdState::plan_txn`], but a response above `bytes_max` is too large as well.
+    pub fn plan_txn_within(
+        &self,
+        request: &TxnRequest,
+        bytes_max: usize,
+    ) -> EtcdResult<(Vec<EtcdChange>, TxnResponse)> {
         let mut left = self.limits.txn_operations_max.saturating_mul(NESTED_FACTOR);
         check_txn(request, self.limits.txn_operations_max, &mut left)?;
         footprint(request.get_success())?;
         footprint(request.get_failure())?;
+
         let mut plan = Plan::new(self);
+        plan.response_bytes = plan.response_bytes.min(bytes_max);
+
         let path = self.choose_branches(request, &plan.scanned)?;
         let response = plan.txn(request, &path)?;
         Ok((plan.changes(), response))

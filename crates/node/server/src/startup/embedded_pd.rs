@@ -53,6 +53,7 @@ impl EmbeddedPd<'_> {
             gc_run_interval: embedded.gc_run_interval.0,
             gc_reclaim: embedded.gc_reclaim,
             separate_keyspaces: embedded.separate_keyspaces,
+            memory: node.memory.pd.clone(),
             etcd: embedded.etcd.limits(),
             security: node.security.clone(),
             on_fatal: self.startup.on_fatal.clone(),

@@ -15,6 +15,7 @@ mod guard;
 mod heat_map;
 mod hotspot;
 mod keyspaces;
+mod lists;
 mod operators;
 mod policy;
 mod recovery;
@@ -112,6 +113,7 @@ impl Http {
 /// Everything under `/`.
 pub(crate) fn router(service: Service, config: PdConfig) -> Router {
     let timer = service.shared.runtime.timer.clone();
+    let charged = middleware::from_fn_with_state(Arc::clone(&service.shared), lists::charge_reads);
     let profile = profile_route(service.shared.runtime.clone());
     let unix_millis = service.shared.runtime.clock.unix_millis();
     let http = Http {
@@ -141,6 +143,7 @@ pub(crate) fn router(service: Service, config: PdConfig) -> Router {
     router
         .fallback(|| async { http_error(StatusCode::NOT_FOUND, "404 page not found") })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(charged)
         .layer(middleware::from_fn(limited))
         .with_state(http)
         .merge(profile)
@@ -181,7 +184,7 @@ impl IntoResponse for HttpError {
 impl From<Error> for HttpError {
     fn from(error: Error) -> HttpError {
         let code = match &error {
-            Error::Stopped | Error::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            Error::Stopped | Error::Busy | Error::MemoryQuota(_) => StatusCode::SERVICE_UNAVAILABLE,
             Error::EntryNotFound(_) | Error::RegionNotFound(_) => StatusCode::NOT_FOUND,
             Error::Duplicated(_) | Error::AlreadyBootstrapped => StatusCode::CONFLICT,
             Error::StoreTombstone(_) => StatusCode::GONE,

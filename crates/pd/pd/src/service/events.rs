@@ -1,60 +1,153 @@
-//! Follows one key range of the etcd store, for the streams that watch a single range.
+//! A watcher's position in the history of the etcd store, and a follower of one key range, for the
+//! streams that watch a single range.
 
-use futures::future::{Either, select};
-use pd_core::Cluster;
-use pd_etcd::{EventBatch, WatchFilter};
-use tokio::sync::watch;
+use futures::StreamExt as _;
+use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use pd_etcd::{EtcdResult, EtcdState, EventBatch, WatchFilter};
 
 use super::Shared;
+use super::idle_watchers::{Registration, Wakeup};
+use crate::memory::{Connection, SMALL_MESSAGE_BYTES};
 use crate::{Error, Result};
 
-/// Bytes of events that a stream reads at once. A client that does not read keeps them in memory
-/// several times: as events, as a message, in gRPC's buffers; and it may have a thousand streams.
-pub(super) const ROUND_BYTES: usize = 64 << 10;
+/// Bytes of events that a stream reads at once. A round ends with a whole revision, and should
+/// still be a small message then.
+pub(super) const ROUND_BYTES: usize = SMALL_MESSAGE_BYTES / 2;
+
+/// Events that a watcher has read and not yet sent.
+pub(super) struct Progress {
+    pub(super) batch: EventBatch,
+    /// The revision of the store at the read.
+    pub(super) revision: i64,
+    /// Set if the watcher has reached that revision, and is idle from now on.
+    pub(super) registration: Option<Registration>,
+}
+
+impl Progress {
+    fn bytes(&self) -> usize {
+        self.batch.bytes()
+    }
+}
+
+impl Shared {
+    /// Completes a batch that a watcher has read from `etcd`: a watcher that has nothing more to
+    /// read is registered as idle.
+    pub(super) fn progress_of(
+        &self,
+        etcd: &EtcdState,
+        batch: EventBatch,
+        interest: &WatchFilter,
+        watch_id: i64,
+        stream: &UnboundedSender<Wakeup>,
+    ) -> Progress {
+        let revision = etcd.revision();
+        let register = || {
+            self.idle_watchers
+                .register(etcd, &interest.keys, watch_id, stream)
+        };
+        let registration = (batch.next_revision > revision).then(register);
+
+        Progress {
+            batch,
+            revision,
+            registration,
+        }
+    }
+
+    /// Reads events like [`Shared::read_etcd_list`], but waits for room as long as it takes: an
+    /// error would end a watch that has done nothing wrong.
+    pub(super) async fn read_events<R>(
+        &self,
+        connection: &Connection,
+        look: impl Fn(&EtcdState, usize) -> EtcdResult<R>,
+        bytes_of: fn(&R) -> usize,
+    ) -> Result<R> {
+        // A watcher that is far behind must not keep the thread from the other streams.
+        tokio::task::yield_now().await;
+
+        loop {
+            match self.read_etcd_list(connection, &look, bytes_of).await {
+                Err(Error::MemoryQuota(_) | Error::Busy) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+}
 
 /// A position in history. Nothing is queued: it reads on when its stream is ready for more.
 pub(super) struct Follower {
     interest: WatchFilter,
     next: i64,
-    groups: watch::Receiver<u64>,
+    /// Set while the follower is idle.
+    registration: Option<Registration>,
+    wakeup_sender: UnboundedSender<Wakeup>,
+    wakeups: UnboundedReceiver<Wakeup>,
 }
 
 impl Follower {
     /// Starts at revision `from`; 0 or less means the next revision.
     pub(super) async fn new(shared: &Shared, interest: WatchFilter, from: i64) -> Result<Follower> {
-        // Known before the first look, so that no group is missed.
-        let groups = shared.cluster.groups();
         let next = match from {
             1.. => from,
             _ => shared.read_etcd(|etcd| Ok(etcd.revision() + 1)).await?,
         };
+        let (wakeup_sender, wakeups) = mpsc::unbounded();
+
         Ok(Follower {
             interest,
             next,
-            groups,
+            registration: None,
+            wakeup_sender,
+            wakeups,
         })
     }
 
     /// Waits for events, and the revision of the store by then. Fails with
     /// [`EtcdError::Compacted`](pd_etcd::EtcdError::Compacted) when history is gone.
-    pub(super) async fn next(&mut self, shared: &Shared) -> Result<(EventBatch, i64)> {
+    pub(super) async fn next(
+        &mut self,
+        shared: &Shared,
+        connection: &Connection,
+    ) -> Result<(EventBatch, i64)> {
         loop {
-            let (interest, next) = (&self.interest, self.next);
-            let look = |etcd: &pd_etcd::EtcdState| {
-                Ok((etcd.events(interest, next, ROUND_BYTES)?, etcd.revision()))
+            self.wait_while_idle(shared).await?;
+
+            let interest = &self.interest;
+            let stream = &self.wakeup_sender;
+            let from = self.next;
+            let look = move |etcd: &EtcdState, bytes_max: usize| -> EtcdResult<Progress> {
+                let batch = etcd.events_within(interest, from, ROUND_BYTES, bytes_max)?;
+                Ok(shared.progress_of(etcd, batch, interest, 0, stream))
             };
-            let (batch, revision) = shared.read_etcd(look).await?;
-            self.next = batch.next_revision;
-            if !batch.events.is_empty() {
-                return Ok((batch, revision));
+            let progress = shared
+                .read_events(connection, look, Progress::bytes)
+                .await?;
+
+            self.next = progress.batch.next_revision;
+            self.registration = progress.registration;
+
+            if !progress.batch.events.is_empty() {
+                return Ok((progress.batch, progress.revision));
             }
-            if self.next <= revision {
-                continue;
-            }
-            let next_group = Box::pin(Cluster::next_group(&mut self.groups));
-            match select(next_group, shared.stop.wait()).await {
-                Either::Left((next_group, _)) => next_group?,
-                Either::Right(_) => return Err(Error::Stopped),
+        }
+    }
+
+    async fn wait_while_idle(&mut self, shared: &Shared) -> Result<()> {
+        let Some(registration) = self.registration.take() else {
+            return Ok(());
+        };
+
+        loop {
+            let wakeup = tokio::select! {
+                biased;
+                () = shared.stop.wait() => None,
+                wakeup = self.wakeups.next() => wakeup,
+            };
+            let wakeup = wakeup.ok_or(Error::Stopped)?;
+
+            if registration.is_ended_by(&wakeup) {
+                self.next = self.next.max(wakeup.revision);
+                return Ok(());
             }
         }
     }

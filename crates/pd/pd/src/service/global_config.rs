@@ -16,12 +16,15 @@ use protobuf::Message as _;
 
 use super::Service;
 use super::events::Follower;
-use super::reply::{Rejection, deliver, header_error};
+use super::reply::{Cost, Rejection, header_error};
 use crate::access_control::{EtcdClaim, EtcdClaims, etcd_range};
+use crate::memory::{Connection, message_bytes};
 use crate::{Error, Result};
 
 /// The path of requests that name none.
 const DEFAULT_PATH: &str = "/global/config/";
+/// The most names that a request loads on its gRPC thread.
+const LOOKUP_NAMES_MAX: usize = 128;
 
 /// Stores changes atomically. An error is returned in the response.
 pub(super) fn store(
@@ -34,8 +37,10 @@ pub(super) fn store(
         return ctx.spawn(sink.fail(status).map(drop));
     }
 
+    let shared = &service.shared;
     let service = service.clone();
-    deliver(ctx, sink, async move {
+
+    shared.deliver(ctx, sink, async move {
         let mut response = StoreGlobalConfigResponse::default();
 
         match service.store_config(req).await.map_err(rejection) {
@@ -58,10 +63,23 @@ pub(super) fn load(
         return ctx.spawn(sink.fail(status).map(drop));
     }
 
+    // Without names, the request lists a path.
+    let cost = if (1..=LOOKUP_NAMES_MAX).contains(&req.get_names().len()) {
+        Cost::Lookup
+    } else {
+        Cost::Scan
+    };
+
+    let shared = &service.shared;
     let service = service.clone();
-    deliver(ctx, sink, async move {
+
+    shared.deliver_admitted(ctx, cost, sink, move |connection| async move {
         // The response has no error field.
-        match service.load_config(&req).await.map_err(rejection) {
+        match service
+            .load_config(&connection, &req)
+            .await
+            .map_err(rejection)
+        {
             Ok(response) => Ok(response),
             Err(Rejection::Status(status)) => Err(status),
             Err(Rejection::Header(_, text)) => {
@@ -83,8 +101,8 @@ pub(super) fn watch(
         return ctx.spawn(sink.fail(status).map(drop));
     }
 
-    let watching = follow(service.clone(), req, sink);
-    ctx.spawn(watching.map(drop));
+    let watching = follow(service.clone(), service.shared.connection(ctx), req, sink);
+    service.shared.watch_worker.spawn(watching.map(drop));
 }
 
 impl EtcdClaims for StoreGlobalConfigRequest {
@@ -138,7 +156,13 @@ impl Service {
         Ok(())
     }
 
-    async fn load_config(&self, req: &LoadGlobalConfigRequest) -> Result<LoadGlobalConfigResponse> {
+    async fn load_config(
+        &self,
+        connection: &Connection,
+        req: &LoadGlobalConfigRequest,
+    ) -> Result<LoadGlobalConfigResponse> {
+        let _request = self.shared.memory.reserve_request(message_bytes(req))?;
+
         // A starting store reads its generation. One of release 0.1.4 shows itself by nothing else
         // until it has a timestamp, so PD would wait for its report forever.
         let is_generation = |name: &String| name.starts_with(STORE_GENERATION_PREFIX);
@@ -148,13 +172,18 @@ impl Service {
         }
 
         let path = path_of(req.get_config_path());
-        let look = |etcd: &EtcdState| {
+        let look = |etcd: &EtcdState, bytes_max: usize| {
+            let bytes_max = bytes_max.min(etcd.limits().response_bytes_max);
+
             let mut response = LoadGlobalConfigResponse::default();
             response.set_revision(etcd.revision());
             let items = response.mut_items();
             if req.get_names().is_empty() {
                 let (key, end) = prefixed(req.get_config_path());
-                for kv in etcd.range(&requests::range(key, end))?.take_kvs() {
+                for kv in etcd
+                    .range_within(&requests::range(key, end), bytes_max)?
+                    .take_kvs()
+                {
                     let name = String::from_utf8_lossy(kv.get_key()).into_owned();
                     items.push(loaded(name, kv));
                 }
@@ -166,7 +195,7 @@ impl Service {
                     Some(kv) => {
                         // A name may be asked for again and again.
                         bytes += 2 * kv.get_value().len();
-                        if bytes > etcd.limits().response_bytes_max {
+                        if bytes > bytes_max {
                             return Err(EtcdError::ResponseTooLarge);
                         }
                         loaded(name.clone(), kv)
@@ -176,12 +205,14 @@ impl Service {
             }
             Ok(response)
         };
-        self.shared.read_etcd(look).await
+        let bytes_of = message_bytes::<LoadGlobalConfigResponse>;
+        self.shared.read_etcd_list(connection, look, bytes_of).await
     }
 }
 
 async fn follow(
     service: Service,
+    connection: Connection,
     req: WatchGlobalConfigRequest,
     mut sink: ServerStreamingSink<WatchGlobalConfigResponse>,
 ) -> grpcio::Result<()> {
@@ -196,7 +227,7 @@ async fn follow(
     let mut follower = Follower::new(shared, interest, req.get_revision()).await;
     loop {
         let next = match &mut follower {
-            Ok(follower) => follower.next(shared).await,
+            Ok(follower) => follower.next(shared, &connection).await,
             Err(error) => Err(error.clone()),
         };
         let mut response = WatchGlobalConfigResponse::default();
@@ -206,7 +237,10 @@ async fn follow(
                 response.set_changes(batch.events.into_iter().map(changed).collect());
                 response.set_revision(revision);
                 response.set_header(header);
-                sink.send((response, WriteFlags::default())).await?;
+
+                let bytes = message_bytes(&response);
+                let sending = sink.send((response, WriteFlags::default()));
+                connection.until_read(bytes, sending).await?;
             }
             Err(Rejection::Status(status)) => return sink.fail(status).await,
             Err(Rejection::Header(kind, text)) => {

@@ -5,6 +5,7 @@ use cluster_control::gap_records::Gap;
 use cluster_control::{gap_records, tso_pauses};
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, RpcStatus, ServerStreamingSink, UnarySink, WriteFlags};
+use kvproto::etcdserverpb::RangeResponse;
 use kvproto::meta_storagepb::{
     DeleteRequest, DeleteResponse, Error as MetaError, ErrorType, Event, Event_EventType,
     GetRequest, GetResponse, KeyValue, MetaStorage, PutRequest, PutResponse, RequestHeader,
@@ -12,16 +13,17 @@ use kvproto::meta_storagepb::{
 };
 use kvproto::mvccpb;
 use pd_etcd::{EtcdError, EtcdState, KeyRange, WatchFilter, requests};
-use protobuf::Message as _;
+use protobuf::Message;
 
 use super::events::Follower;
-use super::reply::{Rejection, deliver};
+use super::reply::{Cost, Rejection};
 use super::{Service, Shared};
 use crate::access_control::{etcd_range, may_see_gap};
+use crate::memory::{Connection, message_bytes};
 use crate::{Error, Result};
 
 /// A response that carries this service's header.
-trait MetaReply: Default + Send + 'static {
+trait MetaReply: Message + Default {
     fn put_header(&mut self, header: ResponseHeader);
 }
 
@@ -51,18 +53,27 @@ impl MetaStorage for Service {
         }
 
         let service = self.clone();
-        self.respond_meta(&ctx, sink, async move {
+        let cost = Cost::of_range_end(req.get_range_end());
+        let queued = self.shared.memory.reserve_request(message_bytes(&req));
+
+        self.respond_meta(&ctx, cost, sink, move |connection| async move {
             service.check_meta(req.get_header())?;
-            let look = |etcd: &EtcdState| {
+            let _queued = queued?;
+
+            let look = |etcd: &EtcdState, bytes_max: usize| {
                 let mut range = requests::range(req.get_key(), req.get_range_end());
                 // A filtered page would look like the last one.
                 if gap_reader.is_none() {
                     range.set_limit(req.get_limit());
                 }
                 range.set_revision(req.get_revision());
-                etcd.range(&range)
+                etcd.range_within(&range, bytes_max)
             };
-            let mut found = service.shared.read_etcd(look).await?;
+            let shared = &service.shared;
+            let mut found = shared
+                .read_etcd_list(&connection, look, message_bytes::<RangeResponse>)
+                .await?;
+
             if let Some(caller) = &gap_reader {
                 found.kvs.retain(|pair| {
                     Gap::decode(&pair.key, &pair.value).is_some_and(|gap| may_see_gap(caller, &gap))
@@ -93,14 +104,17 @@ impl MetaStorage for Service {
         }
 
         let service = self.clone();
-        self.respond_meta(&ctx, sink, async move {
+        self.respond_meta(&ctx, Cost::Lookup, sink, move |connection| async move {
             service.check_meta(req.get_header())?;
             let bytes = req.compute_size();
             let mut put = requests::put(req.take_key(), req.take_value());
             put.set_lease(req.get_lease());
             put.set_prev_kv(req.get_prev_kv());
             let plan = move |etcd: &EtcdState| etcd.plan_put(&put);
-            let mut done = service.shared.change_etcd(bytes, plan).await?;
+            let mut done = service
+                .shared
+                .change_etcd_admitted(connection, bytes, plan)
+                .await?;
             let mut response = PutResponse::default();
             if done.has_prev_kv() {
                 response.set_prev_kv(key_value(done.take_prev_kv()));
@@ -120,14 +134,17 @@ impl MetaStorage for Service {
         }
 
         let service = self.clone();
-        self.respond_meta(&ctx, sink, async move {
+        self.respond_meta(&ctx, Cost::Lookup, sink, move |connection| async move {
             service.check_meta(req.get_header())?;
             let bytes = req.compute_size();
             let mut delete = requests::delete(req.take_key());
             delete.set_range_end(req.take_range_end());
             delete.set_prev_kv(req.get_prev_kv());
             let plan = move |etcd: &EtcdState| etcd.plan_delete_range(&delete);
-            let mut done = service.shared.change_etcd(bytes, plan).await?;
+            let mut done = service
+                .shared
+                .change_etcd_admitted(connection, bytes, plan)
+                .await?;
             let mut response = DeleteResponse::default();
             response.set_deleted(done.get_deleted());
             let previous = done.take_prev_kvs().into_iter().map(key_value);
@@ -146,13 +163,14 @@ impl MetaStorage for Service {
             return ctx.spawn(sink.fail(status).map(drop));
         }
 
-        let watching = watch(self.clone(), req, sink);
-        ctx.spawn(watching.map(drop));
+        let watching = watch(self.clone(), self.shared.connection(&ctx), req, sink);
+        self.shared.watch_worker.spawn(watching.map(drop));
     }
 }
 
 async fn watch(
     service: Service,
+    connection: Connection,
     req: WatchRequest,
     mut sink: ServerStreamingSink<WatchResponse>,
 ) -> grpcio::Result<()> {
@@ -175,14 +193,17 @@ async fn watch(
         Err(error) => return end(&service, error, sink).await,
     };
     loop {
-        let (batch, revision) = match follower.next(shared).await {
+        let (batch, revision) = match follower.next(shared, &connection).await {
             Ok(found) => found,
             Err(error) => return end(&service, error, sink).await,
         };
         let mut response = WatchResponse::default();
         response.set_events(batch.events.into_iter().map(event).collect());
         response.set_header(meta_header(shared, revision));
-        sink.send((response, WriteFlags::default())).await?;
+
+        let bytes = message_bytes(&response);
+        let sending = sink.send((response, WriteFlags::default()));
+        connection.until_read(bytes, sending).await?;
     }
 }
 
@@ -247,14 +268,23 @@ impl Service {
         Ok(response)
     }
 
-    fn respond_meta<R: MetaReply>(
+    /// Serves a unary call whose `work` makes sure that its connection has room for the response.
+    fn respond_meta<R, F>(
         &self,
         ctx: &RpcContext<'_>,
+        cost: Cost,
         sink: UnarySink<R>,
-        work: impl Future<Output = Result<(R, i64)>> + Send + 'static,
-    ) {
+        work: impl FnOnce(Connection) -> F,
+    ) where
+        R: MetaReply,
+        F: Future<Output = Result<(R, i64)>> + Send + 'static,
+    {
         let service = self.clone();
-        deliver(ctx, sink, async move { service.complete_meta(work.await) });
+
+        self.shared
+            .deliver_admitted(ctx, cost, sink, move |connection| {
+                work(connection).map(move |result| service.complete_meta(result))
+            });
     }
 }
 

@@ -10,6 +10,7 @@ mod events;
 mod gc;
 pub(crate) mod global_config;
 mod health;
+pub(crate) mod idle_watchers;
 mod keyspace;
 mod meta_storage;
 pub(crate) mod new_keyspace;
@@ -32,11 +33,14 @@ use pd_scheduler::Scheduler;
 use runtime::{Runtime, Shutdown};
 use security::Gate;
 
+pub use self::etcd::WATCHERS_MAX;
 use crate::access_control::Distribution;
 use crate::health::Monitor;
 use crate::members::{Group, host_stores};
+use crate::memory::Memory;
 use crate::old_copy::StoreReports;
 use crate::recovery::Recovery;
+use crate::worker::Worker;
 use crate::{Error, Result};
 
 /// Implements every gRPC service of PD. Cheap to clone.
@@ -65,6 +69,12 @@ pub(crate) struct Shared {
     pub(crate) monitor: Monitor,
     pub(crate) recovery: Recovery,
     pub(crate) request_units: request_units::RequestUnits,
+    pub(crate) memory: Arc<Memory>,
+    /// Runs the reads of key ranges and of many regions.
+    pub(crate) scan_worker: Worker,
+    /// Runs the watches, so that their events do not wait for a list.
+    pub(crate) watch_worker: Worker,
+    pub(crate) idle_watchers: idle_watchers::IdleWatchers,
     pub(crate) separate_keyspaces: bool,
     pub(crate) security: security::Security,
     pub(crate) gate: Gate,

@@ -47,7 +47,6 @@ use pd_core::stores::{is_purged, is_removed};
 use pd_scheduler::{Contact, placement_settings};
 use protobuf::Message as _;
 
-use super::reply::deliver;
 use super::{Service, global_config, streams};
 use crate::access_control::GcClaim;
 use crate::markers::Marker;
@@ -99,8 +98,6 @@ impl Pd for Service {
         fn get_region(GetRegionRequest) -> GetRegionResponse, region;
         fn get_prev_region(GetRegionRequest) -> GetRegionResponse, previous_region;
         fn get_region_by_id(GetRegionByIDRequest) -> GetRegionResponse, region_by_id;
-        fn scan_regions(ScanRegionsRequest) -> ScanRegionsResponse, regions;
-        fn batch_scan_regions(BatchScanRegionsRequest) -> BatchScanRegionsResponse, region_ranges;
         fn ask_split(AskSplitRequest) -> AskSplitResponse, one_split_ids;
         fn report_split(ReportSplitRequest) -> ReportSplitResponse, one_split_done;
         fn ask_batch_split(AskBatchSplitRequest) -> AskBatchSplitResponse, split_ids;
@@ -129,6 +126,32 @@ impl Pd for Service {
         fn delete_global_gc_barrier(DeleteGlobalGCBarrierRequest) -> DeleteGlobalGCBarrierResponse, delete_global_barrier;
     }
 
+    fn scan_regions(
+        &mut self,
+        ctx: RpcContext<'_>,
+        req: ScanRegionsRequest,
+        sink: UnarySink<ScanRegionsResponse>,
+    ) {
+        let limit = req.get_limit();
+
+        self.respond_scan(&ctx, req, limit, sink, |service, req| async move {
+            service.regions(req).await
+        });
+    }
+
+    fn batch_scan_regions(
+        &mut self,
+        ctx: RpcContext<'_>,
+        req: BatchScanRegionsRequest,
+        sink: UnarySink<BatchScanRegionsResponse>,
+    ) {
+        let limit = req.get_limit();
+
+        self.respond_scan(&ctx, req, limit, sink, |service, req| async move {
+            service.region_ranges(req).await
+        });
+    }
+
     fn scatter_region(
         &mut self,
         ctx: RpcContext<'_>,
@@ -138,7 +161,7 @@ impl Pd for Service {
         let service = self.clone();
         let caller = self.shared.gate.caller_if_active(&ctx);
 
-        deliver(&ctx, sink, async move {
+        self.shared.deliver(&ctx, sink, async move {
             if let Some(caller) = caller
                 && service.shared.cluster.regions_loaded().await.is_ok()
             {
@@ -199,7 +222,13 @@ impl Pd for Service {
         stream: RequestStream<QueryRegionRequest>,
         sink: DuplexSink<QueryRegionResponse>,
     ) {
-        ctx.spawn(streams::query_region(self.clone(), stream, sink));
+        let connection = self.shared.connection(&ctx);
+        ctx.spawn(streams::query_region(
+            self.clone(),
+            connection,
+            stream,
+            sink,
+        ));
     }
 
     fn report_buckets(

@@ -23,13 +23,38 @@ use kvproto::pdpb::{
     UpdateGCSafePointV2Response, UpdateServiceGCSafePointResponse,
     UpdateServiceSafePointV2Response, WatchGlobalConfigResponse,
 };
+use protobuf::Message;
 
-use super::Service;
+use super::{Service, Shared};
 use crate::access_control::GcClaim;
+use crate::memory::{Connection, message_bytes};
 use crate::{Error, Result};
 
+/// The longest scan of regions that runs on a gRPC thread.
+const SHORT_SCAN_REGIONS_MAX: i32 = 1024;
+
+/// How long a call may compute, which decides its thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cost {
+    /// It reads few entries, or only waits for the writer. It runs on its gRPC thread.
+    Lookup,
+    /// It may visit much of the metadata. It runs on the scan worker.
+    Scan,
+}
+
+impl Cost {
+    /// Returns the cost of reading etcd keys with this range end, which is empty for a single key.
+    pub(super) fn of_range_end(range_end: &[u8]) -> Cost {
+        if range_end.is_empty() {
+            Cost::Lookup
+        } else {
+            Cost::Scan
+        }
+    }
+}
+
 /// A response that carries a header.
-pub(super) trait Reply: Default + Send + 'static {
+pub(super) trait Reply: Message + Default {
     fn put_header(&mut self, header: ResponseHeader);
 }
 
@@ -116,7 +141,7 @@ impl From<Error> for Rejection {
         match error {
             Error::ClusterIdMismatch { .. } => status(RpcStatusCode::FAILED_PRECONDITION),
             Error::InvalidArgument(_) => status(RpcStatusCode::INVALID_ARGUMENT),
-            Error::Busy => status(RpcStatusCode::RESOURCE_EXHAUSTED),
+            Error::Busy | Error::MemoryQuota(_) => status(RpcStatusCode::RESOURCE_EXHAUSTED),
             Error::Stopped => status(RpcStatusCode::UNAVAILABLE),
             Error::Etcd(ref rejected) => status(super::etcd::status_code(rejected)),
             Error::NotBootstrapped => Rejection::Header(ErrorType::NOT_BOOTSTRAPPED, text),
@@ -174,7 +199,46 @@ impl Service {
         work: impl Future<Output = Result<R>> + Send + 'static,
     ) {
         let service = self.clone();
-        deliver(ctx, sink, work.map(move |result| service.complete(result)));
+        let work = work.map(move |result| service.complete(result));
+
+        self.shared.deliver(ctx, sink, work);
+    }
+
+    /// Responds to a scan of regions that returns at most `limit` of them, or all if that is not
+    /// positive. `scan` may run twice.
+    pub(super) fn respond_scan<Q, R, F>(
+        &self,
+        ctx: &RpcContext<'_>,
+        request: Q,
+        limit: i32,
+        sink: UnarySink<R>,
+        scan: fn(Service, Q) -> F,
+    ) where
+        Q: Message + Clone,
+        R: Reply,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        // Clients fill their region caches with short scans, which must not wait for a list.
+        let cost = if (1..=SHORT_SCAN_REGIONS_MAX).contains(&limit) {
+            Cost::Lookup
+        } else {
+            Cost::Scan
+        };
+
+        let service = self.clone();
+        let queued = self.shared.memory.reserve_request(message_bytes(&request));
+
+        self.shared
+            .deliver_admitted(ctx, cost, sink, move |connection| async move {
+                let response = match queued {
+                    Ok(_queued) => {
+                        let read = |_bytes_max: usize| scan(service.clone(), request.clone());
+                        connection.build(read, message_bytes::<R>).await
+                    }
+                    Err(error) => Err(error),
+                };
+                service.complete(response)
+            });
     }
 
     /// Like [`respond`](Self::respond), if the caller may do this to GC.
@@ -192,32 +256,80 @@ impl Service {
 
         let service = self.clone();
         let call = String::from_utf8_lossy(ctx.method()).into_owned();
-        deliver(ctx, sink, async move {
+        self.shared.deliver(ctx, sink, async move {
             service.shared.authorize_gc(caller, &call, claim).await?;
             service.complete(work.await)
         });
     }
 }
 
-/// Sends the outcome of `work`. Whether it arrives is the client's business: it may have left.
-pub(super) fn deliver<R: Send + 'static>(
-    ctx: &RpcContext<'_>,
-    sink: UnarySink<R>,
-    work: impl Future<Output = std::result::Result<R, RpcStatus>> + Send + 'static,
-) {
-    ctx.spawn(async move {
-        let sent = match work.await {
-            Ok(response) => sink.success(response).await,
-            Err(status) => sink.fail(status).await,
+impl Shared {
+    /// Returns the account of the connection on which a call has arrived.
+    pub(super) fn connection(&self, ctx: &RpcContext<'_>) -> Connection {
+        self.memory.connection(ctx.peer())
+    }
+
+    /// Sends the outcome of `work`. A large response is rejected if the memory quota is full.
+    pub(super) fn deliver<R: Message>(
+        &self,
+        ctx: &RpcContext<'_>,
+        sink: UnarySink<R>,
+        work: impl Future<Output = std::result::Result<R, RpcStatus>> + Send + 'static,
+    ) {
+        self.deliver_admitted(ctx, Cost::Lookup, sink, move |connection| async move {
+            let response = work.await?;
+
+            match connection.admit(message_bytes(&response)) {
+                Ok(_) => Ok(response),
+                Err(error) => {
+                    let code = RpcStatusCode::RESOURCE_EXHAUSTED;
+                    Err(RpcStatus::with_message(code, error.to_string()))
+                }
+            }
+        });
+    }
+
+    /// Sends the outcome of `work`, which has made sure that its connection has room for it.
+    /// Whether it arrives is the client's business: it may have left.
+    pub(super) fn deliver_admitted<R, F>(
+        &self,
+        ctx: &RpcContext<'_>,
+        cost: Cost,
+        sink: UnarySink<R>,
+        work: impl FnOnce(Connection) -> F,
+    ) where
+        R: Message,
+        F: Future<Output = std::result::Result<R, RpcStatus>> + Send + 'static,
+    {
+        let connection = self.connection(ctx);
+        let work = work(connection.clone());
+
+        let call = async move {
+            let sent = match work.await {
+                Ok(response) => {
+                    let bytes = message_bytes(&response);
+                    let sending = async move { sink.success(response).await };
+                    connection.until_read(bytes, sending).await
+                }
+                Err(status) => sink.fail(status).await,
+            };
+
+            if let Err(error) = sent {
+                tracing::debug!(error = %error, "failed to send response");
+            }
         };
-        if let Err(error) = sent {
-            tracing::debug!(error = %error, "failed to send response");
+
+        match cost {
+            Cost::Lookup => ctx.spawn(call),
+            Cost::Scan => self.scan_worker.spawn(call),
         }
-    });
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use runtime::quota::Quota;
+
     use super::*;
 
     /// Covers every variant, so that a new one needs a mapping here.
@@ -239,6 +351,10 @@ mod tests {
                 code(RpcStatusCode::INVALID_ARGUMENT),
             ),
             (Error::Busy, code(RpcStatusCode::RESOURCE_EXHAUSTED)),
+            (
+                Error::MemoryQuota(Quota::root("pd", 0).reserve(1).unwrap_err()),
+                code(RpcStatusCode::RESOURCE_EXHAUSTED),
+            ),
             (Error::Stopped, code(RpcStatusCode::UNAVAILABLE)),
             (Error::NotBootstrapped, header(ErrorType::NOT_BOOTSTRAPPED)),
             (

@@ -14,11 +14,11 @@ use pd_core::change::Change;
 use pd_core::gc::NULL_KEYSPACE;
 use pd_core::resource_groups::{self, Put};
 use pd_core::state::PdState;
-use protobuf::Message as _;
+use protobuf::Message;
 
 use super::Service;
 use super::keyspace::no_identity;
-use super::reply::{Rejection, deliver};
+use super::reply::Rejection;
 use super::streams::{malformed, stopped};
 use crate::Result;
 
@@ -28,7 +28,7 @@ const DONE: &str = "Success!";
 const KEYSPACE_ID_MAX: u32 = (1 << 24) - 1;
 
 /// A response with an error field.
-trait GroupReply: Default + Send + 'static {
+trait GroupReply: Message + Default {
     fn put_error(&mut self, error: GroupError);
 }
 
@@ -226,7 +226,7 @@ impl Service {
                 Ok(response)
             }
         };
-        deliver(ctx, sink, work.map(complete));
+        self.shared.deliver(ctx, sink, work.map(complete));
     }
 }
 

@@ -22,6 +22,7 @@ use protobuf::Message as _;
 use super::Service;
 use super::reply::{Rejection, Reply as _, header_error};
 use crate::Error;
+use crate::memory::{Connection, message_bytes};
 use crate::metrics::REGION_HEARTBEATS;
 
 /// The maximum number of TSO responses in one write.
@@ -145,6 +146,7 @@ fn tso_response(service: &Service, count: u32, last: Timestamp) -> TsoResponse {
 /// Serves batched region queries, in order.
 pub(super) async fn query_region(
     service: Service,
+    connection: Connection,
     mut stream: RequestStream<QueryRegionRequest>,
     mut sink: DuplexSink<QueryRegionResponse>,
 ) {
@@ -157,9 +159,17 @@ pub(super) async fn query_region(
             let Some(request) = request else {
                 return Ok(());
             };
-            let found = service.query_regions(&request?).await;
+            let request = request?;
+
+            let query = |_bytes_max: usize| service.query_regions(&request);
+            let found = connection.build(query, message_bytes).await;
+
             match service.complete(found) {
-                Ok(response) => sink.send((response, WriteFlags::default())).await?,
+                Ok(response) => {
+                    let bytes = message_bytes(&response);
+                    let sending = sink.send((response, WriteFlags::default()));
+                    connection.until_read(bytes, sending).await?;
+                }
                 Err(status) => return Err(End::Rejected(status)),
             }
         }

@@ -7,11 +7,12 @@ use kvproto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, Kv, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use pd_etcd::txn_writes;
+use pd_etcd::{EtcdResult, EtcdState, txn_writes};
 use protobuf::Message as _;
 
+use super::super::reply::Cost;
 use super::super::{Service, Shared};
-use crate::Result;
+use crate::memory::message_bytes;
 
 impl Kv for Service {
     fn range(&mut self, ctx: RpcContext<'_>, req: RangeRequest, sink: UnarySink<RangeResponse>) {
@@ -20,8 +21,16 @@ impl Kv for Service {
         }
 
         let shared = self.shared.clone();
-        self.respond_etcd(&ctx, sink, async move {
-            let mut response = shared.read_etcd(|etcd| etcd.range(&req)).await?;
+        let cost = Cost::of_range_end(req.get_range_end());
+        let queued = shared.memory.reserve_request(message_bytes(&req));
+
+        self.respond_etcd_admitted(&ctx, cost, sink, move |connection| async move {
+            let _queued = queued?;
+
+            let look = |etcd: &EtcdState, bytes_max: usize| etcd.range_within(&req, bytes_max);
+            let reading = shared.read_etcd_list(&connection, look, message_bytes::<RangeResponse>);
+
+            let mut response = reading.await?;
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -33,9 +42,11 @@ impl Kv for Service {
         }
 
         let shared = self.shared.clone();
-        self.respond_etcd(&ctx, sink, async move {
-            let plan = shared.change_etcd(req.compute_size(), move |etcd| etcd.plan_put(&req));
-            let mut response = plan.await?;
+        self.respond_etcd_admitted(&ctx, Cost::Lookup, sink, move |connection| async move {
+            let bytes = req.compute_size();
+            let plan = move |etcd: &EtcdState| etcd.plan_put(&req);
+
+            let mut response = shared.change_etcd_admitted(connection, bytes, plan).await?;
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -52,10 +63,17 @@ impl Kv for Service {
         }
 
         let shared = self.shared.clone();
-        self.respond_etcd(&ctx, sink, async move {
+        let cost = if req.get_prev_kv() {
+            Cost::of_range_end(req.get_range_end())
+        } else {
+            Cost::Lookup
+        };
+
+        self.respond_etcd_admitted(&ctx, cost, sink, move |connection| async move {
             let bytes = req.compute_size();
-            let plan = shared.change_etcd(bytes, move |etcd| etcd.plan_delete_range(&req));
-            let mut response = plan.await?;
+            let plan = move |etcd: &EtcdState| etcd.plan_delete_range(&req);
+
+            let mut response = shared.change_etcd_admitted(connection, bytes, plan).await?;
             shared.fill_etcd_header(response.mut_header());
             Ok(response)
         });
@@ -66,12 +84,12 @@ impl Kv for Service {
             return ctx.spawn(sink.fail(status).map(drop));
         }
 
-        let shared = self.shared.clone();
-        self.respond_etcd(&ctx, sink, async move {
-            let mut response = transaction(&shared, req).await?;
-            shared.fill_etcd_header(response.mut_header());
-            Ok(response)
-        });
+        // A transaction that only reads does not wait behind those that write.
+        if txn_writes(&req) {
+            self.write_txn(&ctx, req, sink);
+        } else {
+            self.read_txn(&ctx, req, sink);
+        }
     }
 
     fn compact(
@@ -110,15 +128,36 @@ fn authorize_txn(
     shared.authorize_etcd(ctx, req)
 }
 
-/// A transaction that only reads does not wait behind those that write.
-async fn transaction(shared: &Shared, req: TxnRequest) -> Result<TxnResponse> {
-    if txn_writes(&req) {
-        let bytes = req.compute_size();
-        return shared
-            .change_etcd(bytes, move |etcd| etcd.plan_txn(&req))
-            .await;
+impl Service {
+    fn write_txn(&self, ctx: &RpcContext<'_>, req: TxnRequest, sink: UnarySink<TxnResponse>) {
+        let shared = self.shared.clone();
+
+        self.respond_etcd_admitted(ctx, Cost::Lookup, sink, move |connection| async move {
+            let bytes = req.compute_size();
+            let plan = move |etcd: &EtcdState| etcd.plan_txn(&req);
+
+            let mut response = shared.change_etcd_admitted(connection, bytes, plan).await?;
+            shared.fill_etcd_header(response.mut_header());
+            Ok(response)
+        });
     }
-    shared
-        .read_etcd(|etcd| etcd.plan_txn(&req).map(|(_, response)| response))
-        .await
+
+    fn read_txn(&self, ctx: &RpcContext<'_>, req: TxnRequest, sink: UnarySink<TxnResponse>) {
+        let shared = self.shared.clone();
+        let queued = shared.memory.reserve_request(message_bytes(&req));
+
+        self.respond_etcd_admitted(ctx, Cost::Scan, sink, move |connection| async move {
+            let _queued = queued?;
+
+            let look = |etcd: &EtcdState, bytes_max: usize| -> EtcdResult<TxnResponse> {
+                let (_, response) = etcd.plan_txn_within(&req, bytes_max)?;
+                Ok(response)
+            };
+            let reading = shared.read_etcd_list(&connection, look, message_bytes::<TxnResponse>);
+
+            let mut response = reading.await?;
+            shared.fill_etcd_header(response.mut_header());
+            Ok(response)
+        });
+    }
 }

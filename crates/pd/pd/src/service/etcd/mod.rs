@@ -15,9 +15,12 @@ use kvproto::etcdserverpb::ResponseHeader;
 use pd_core::change::Change;
 use pd_etcd::{EtcdChange, EtcdError, EtcdResult, EtcdState};
 use pd_scheduler::deletions;
+use protobuf::Message;
 
-use super::reply::deliver;
+pub use self::watch::WATCHERS_MAX;
+use super::reply::Cost;
 use super::{Service, Shared};
+use crate::memory::{Connection, message_bytes};
 use crate::{Error, Result};
 
 /// Returns the status code of an etcd error. Clients compare both the code and the text.
@@ -57,6 +60,7 @@ fn status_of(error: &Error) -> RpcStatus {
             RpcStatusCode::INVALID_ARGUMENT,
             format!("etcdserver: {reason}"),
         ),
+        Error::MemoryQuota(_) => (RpcStatusCode::RESOURCE_EXHAUSTED, error.to_string()),
         error => (RpcStatusCode::UNKNOWN, error.to_string()),
     };
     RpcStatus::with_message(code, text)
@@ -88,6 +92,42 @@ impl Shared {
         self.cluster.read_durable(look).await
     }
 
+    /// Like [`Shared::read_etcd`] for a result that may be large, and then waits for room in the
+    /// memory quota. `look` may run twice, and gets the size above which it should give up.
+    pub(super) async fn read_etcd_list<R>(
+        &self,
+        connection: &Connection,
+        look: impl Fn(&EtcdState, usize) -> EtcdResult<R>,
+        bytes_of: fn(&R) -> usize,
+    ) -> Result<R> {
+        let look = &look;
+        let read = move |bytes_max: usize| self.read_etcd(move |etcd| look(etcd, bytes_max));
+
+        connection.build(read, bytes_of).await
+    }
+
+    /// Like [`Shared::change_etcd`] for a response that may be large, because it has previous
+    /// values or ranges. If the connection has no room for it, nothing changes.
+    pub(super) async fn change_etcd_admitted<R: Message>(
+        &self,
+        connection: Connection,
+        bytes: u32,
+        plan: impl FnOnce(&EtcdState) -> EtcdResult<(Vec<EtcdChange>, R)> + Send + 'static,
+    ) -> Result<R> {
+        let plan = move |etcd: &EtcdState| -> EtcdResult<_> {
+            let (changes, response) = plan(etcd)?;
+
+            // The response is charged while the group is written, too.
+            Ok(match connection.admit(message_bytes(&response)) {
+                Ok(unread) => (changes, Ok((response, unread))),
+                Err(error) => (Vec::new(), Err(error)),
+            })
+        };
+
+        let (response, _unread) = self.change_etcd(bytes, plan).await??;
+        Ok(response)
+    }
+
     /// Changes the etcd store with a request of `bytes`.
     pub(super) async fn change_etcd<R: Send + 'static>(
         &self,
@@ -96,6 +136,8 @@ impl Shared {
     ) -> Result<R> {
         self.check_running()?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let _queued = self.memory.reserve_request(bytes)?;
+
         let cluster_id = self.cluster_id;
         let plan = move |state: &pd_core::state::PdState| {
             let (changes, result) = plan(state.etcd())?;
@@ -109,13 +151,31 @@ impl Shared {
 
 impl Service {
     /// Serves a unary call of an etcd service.
-    fn respond_etcd<R: Send + 'static>(
+    fn respond_etcd<R: Message>(
         &self,
         ctx: &RpcContext<'_>,
         sink: UnarySink<R>,
         work: impl Future<Output = Result<R>> + Send + 'static,
     ) {
-        deliver(ctx, sink, work.map_err(|error| status_of(&error)));
+        let work = work.map_err(|error| status_of(&error));
+
+        self.shared.deliver(ctx, sink, work);
+    }
+
+    /// Serves a unary call whose `work` makes sure that its connection has room for the response.
+    fn respond_etcd_admitted<R, F>(
+        &self,
+        ctx: &RpcContext<'_>,
+        cost: Cost,
+        sink: UnarySink<R>,
+        work: impl FnOnce(Connection) -> F,
+    ) where
+        R: Message,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        self.shared.deliver_admitted(ctx, cost, sink, |connection| {
+            work(connection).map_err(|error| status_of(&error))
+        });
     }
 }
 

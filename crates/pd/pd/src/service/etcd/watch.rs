@@ -3,37 +3,43 @@
 //! A watcher is a position in history, and no events are queued for it. When a change becomes
 //! durable or the client is ready for more, the stream continues from that position. So a client
 //! that does not read holds one batch, and a watcher that falls behind compaction is cancelled with
-//! that reason.
+//! that reason. A watcher that has reached the current revision waits in the index of
+//! [`idle_watchers`](super::super::idle_watchers), and the stream does not visit it.
 //!
 //! As in etcd, a client that closes its sending side keeps its watchers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use futures::{SinkExt as _, StreamExt as _};
+use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{DuplexSink, RequestStream, RpcContext, RpcStatus, WriteFlags};
 use kvproto::etcdserverpb::{
     Watch, WatchCreateRequest, WatchCreateRequest_FilterType, WatchRequest,
     WatchRequest_oneof_request_union, WatchResponse,
 };
 use kvproto::mvccpb::Event;
-use pd_core::Cluster;
-use pd_etcd::{EtcdError, EventBatch, KeyRange, WatchFilter, event_bytes};
+use pd_etcd::{EtcdError, EtcdResult, EtcdState, EventBatch, KeyRange, WatchFilter, event_bytes};
+use runtime::quota::Reservation;
 use security::Caller;
 
-use super::super::events::ROUND_BYTES;
+use super::super::events::{Progress, ROUND_BYTES};
+use super::super::idle_watchers::{Registration, Wakeup};
 use super::super::streams::malformed;
 use super::super::{Service, Shared};
 use super::status_of;
 use crate::access_control::EtcdClaims as _;
+use crate::memory::Connection;
 use crate::{Error, Result, until_disconnected};
 
 /// The id that stands for no watcher.
 const NO_WATCHER: i64 = -1;
-/// Watchers of one stream.
-const WATCHERS_MAX: usize = 10_000;
-/// Bytes of the keys of all watchers of one stream.
-const WATCHED_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of etcd watchers of one stream.
+pub const WATCHERS_MAX: usize = 10_000;
+/// The memory of a watcher, in addition to its keys.
+const WATCHER_OVERHEAD: usize = 256;
+/// The maximum number of watchers that read in one round, which holds the read lock.
+const ROUND_WATCHERS_MAX: usize = 64;
 /// A response is fragmented at this size if the watcher accepts fragments.
 const FRAGMENT_BYTES: usize = 2 << 20;
 /// The interval of progress notifications for an idle watcher that requested them.
@@ -48,19 +54,110 @@ impl Watch for Service {
     ) {
         let service = self.clone();
         let caller = self.shared.gate.caller(&ctx);
-        ctx.spawn(async move { serve(&service.shared, caller, stream, sink).await });
+        let connection = self.shared.connection(&ctx);
+
+        let watching =
+            async move { serve(&service.shared, caller, &connection, stream, sink).await };
+        self.shared.watch_worker.spawn(watching);
     }
 }
 
 struct Watcher {
     interest: WatchFilter,
-    interest_bytes: usize,
+    _memory: Reservation,
     /// Where it reads on.
     next: i64,
+    state: WatcherState,
     progress: bool,
     /// Whether it received events since the last progress round.
     had_events: bool,
     fragment: bool,
+}
+
+enum WatcherState {
+    /// It has revisions to read, and is in the queue of its stream.
+    Behind,
+    /// It waits for a write to its keys.
+    Idle(Registration),
+}
+
+/// What some watchers have read under one read lock.
+struct Round {
+    revision: i64,
+    /// For the watchers at the front of the queue, in its order.
+    reads: Vec<(i64, EtcdResult<Progress>)>,
+    bytes: usize,
+}
+
+impl Round {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// The watchers of a stream.
+struct Watchers {
+    by_id: BTreeMap<i64, Watcher>,
+    /// The ids of those that are behind, in the order in which they read.
+    behind: VecDeque<i64>,
+    wakeup_sender: UnboundedSender<Wakeup>,
+}
+
+impl Watchers {
+    fn insert(&mut self, id: i64, watcher: Watcher) {
+        self.by_id.insert(id, watcher);
+        self.behind.push_back(id);
+    }
+
+    /// Returns whether the watcher existed.
+    fn remove(&mut self, id: i64) -> bool {
+        self.behind.retain(|behind| *behind != id);
+        self.by_id.remove(&id).is_some()
+    }
+
+    fn wake(&mut self, wakeup: &Wakeup) {
+        if let Some(watcher) = self.by_id.get_mut(&wakeup.watch_id)
+            && let WatcherState::Idle(registration) = &watcher.state
+            && registration.is_ended_by(wakeup)
+        {
+            // A watcher may start at a future revision.
+            watcher.next = watcher.next.max(wakeup.revision);
+            watcher.state = WatcherState::Behind;
+            self.behind.push_back(wakeup.watch_id);
+        }
+    }
+
+    /// Reads events for the first watchers of the queue. Fails if they exceed `bytes_max`.
+    fn read_round(&self, shared: &Shared, etcd: &EtcdState, bytes_max: usize) -> EtcdResult<Round> {
+        let mut round = Round {
+            revision: etcd.revision(),
+            reads: Vec::new(),
+            bytes: 0,
+        };
+
+        for &id in self.behind.iter().take(ROUND_WATCHERS_MAX) {
+            let watcher = &self.by_id[&id];
+            let interest = &watcher.interest;
+            let round_bytes_left = ROUND_BYTES - round.bytes;
+            let bytes_left = bytes_max.saturating_sub(round.bytes);
+
+            let batch = etcd.events_within(interest, watcher.next, round_bytes_left, bytes_left);
+            let progress = match batch {
+                Ok(batch) => {
+                    round.bytes += batch.bytes();
+                    Ok(shared.progress_of(etcd, batch, interest, id, &self.wakeup_sender))
+                }
+                Err(compacted @ EtcdError::Compacted { .. }) => Err(compacted),
+                Err(error) => return Err(error),
+            };
+            round.reads.push((id, progress));
+
+            if round.bytes >= ROUND_BYTES {
+                break;
+            }
+        }
+        Ok(round)
+    }
 }
 
 /// Why a stream ends.
@@ -87,14 +184,22 @@ impl From<grpcio::Error> for End {
 async fn serve(
     shared: &Shared,
     caller: Option<Caller>,
+    connection: &Connection,
     mut stream: RequestStream<WatchRequest>,
     sink: DuplexSink<WatchResponse>,
 ) {
+    let (wakeup_sender, wakeups) = mpsc::unbounded();
     let mut watching = Watching {
         shared,
         caller,
+        connection,
         sink,
-        watchers: BTreeMap::new(),
+        watchers: Watchers {
+            by_id: BTreeMap::new(),
+            behind: VecDeque::new(),
+            wakeup_sender,
+        },
+        wakeups,
         next_id: 0,
     };
     // Also when the client reads nothing and everything waits for it.
@@ -118,8 +223,10 @@ struct Watching<'a> {
     shared: &'a Shared,
     /// `None` without TLS.
     caller: Option<Caller>,
+    connection: &'a Connection,
     sink: DuplexSink<WatchResponse>,
-    watchers: BTreeMap<i64, Watcher>,
+    watchers: Watchers,
+    wakeups: UnboundedReceiver<Wakeup>,
     next_id: i64,
 }
 
@@ -128,8 +235,6 @@ impl Watching<'_> {
         &mut self,
         stream: &mut RequestStream<WatchRequest>,
     ) -> std::result::Result<(), End> {
-        // Known before the first look, so that no group is missed.
-        let mut groups = self.shared.cluster.groups();
         let timer = &self.shared.runtime.timer;
         let mut progress = timer.sleep(PROGRESS_INTERVAL);
         let mut is_half_closed = false;
@@ -138,7 +243,7 @@ impl Watching<'_> {
             self.deliver().await?;
 
             // No request can add a watcher, so there will never be anything to send.
-            if is_half_closed && self.watchers.is_empty() {
+            if is_half_closed && self.watchers.by_id.is_empty() {
                 return Ok(());
             }
 
@@ -149,11 +254,11 @@ impl Watching<'_> {
                     None => is_half_closed = true,
                 },
                 _ = until_disconnected(&mut self.sink), if is_half_closed => return Err(End::Gone),
-                group = Cluster::next_group(&mut groups) => group?,
                 () = &mut progress => {
                     progress = timer.sleep(PROGRESS_INTERVAL);
                     self.report_progress().await?;
                 }
+                Some(wakeup) = self.wakeups.next() => self.watchers.wake(&wakeup),
             }
         }
     }
@@ -169,56 +274,86 @@ impl Watching<'_> {
         response
     }
 
-    /// Sends events until every watcher has reached the current revision.
+    /// Sends events until every watcher that is behind, or has been woken, is idle.
     async fn deliver(&mut self) -> std::result::Result<(), End> {
-        loop {
+        while let Some(wakeup) = self.wakeups.next().now_or_never().flatten() {
+            self.watchers.wake(&wakeup);
+        }
+
+        let shared = self.shared;
+        let connection = self.connection;
+
+        while !self.watchers.behind.is_empty() {
             let watchers = &self.watchers;
-            let round = self.shared.read_etcd(|etcd| {
-                let mut round = Vec::new();
-                let mut bytes = 0;
-                let behind = watchers
-                    .iter()
-                    .filter(|(_, one)| one.next <= etcd.revision());
-                for (id, watcher) in behind {
-                    let left = ROUND_BYTES.saturating_sub(bytes).max(1);
-                    let batch = etcd.events(&watcher.interest, watcher.next, left);
-                    if let Ok(batch) = &batch {
-                        bytes += batch.events.iter().map(event_bytes).sum::<usize>();
-                    }
-                    round.push((*id, batch));
-                    if bytes >= ROUND_BYTES {
-                        break;
-                    }
+            let look = move |etcd: &EtcdState, bytes_max: usize| {
+                watchers.read_round(shared, etcd, bytes_max)
+            };
+            let round = shared.read_events(connection, look, Round::bytes).await?;
+
+            let bytes = round.bytes;
+            connection.until_read(bytes, self.send_round(round)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the events of all watchers up to the current revision, and returns that revision.
+    async fn catch_up(&mut self) -> std::result::Result<i64, End> {
+        let shared = self.shared;
+
+        // The task that wakes the idle watchers may not have seen this revision yet.
+        let look = |etcd: &EtcdState| {
+            shared.idle_watchers.wake_matching(etcd);
+            Ok(etcd.revision())
+        };
+        let revision = shared.read_etcd(look).await?;
+
+        self.deliver().await?;
+        Ok(revision)
+    }
+
+    async fn send_round(&mut self, round: Round) -> std::result::Result<(), End> {
+        self.watchers.behind.drain(..round.reads.len());
+
+        for (id, read) in round.reads {
+            match read {
+                Ok(progress) => {
+                    self.send_batch(id, progress.batch, progress.registration)
+                        .await?
                 }
-                Ok((etcd.revision(), round))
-            });
-            let (revision, round) = round.await?;
-            if round.is_empty() {
-                return Ok(());
-            }
-            for (id, batch) in round {
-                match batch {
-                    Ok(batch) => self.send_batch(id, batch).await?,
-                    Err(EtcdError::Compacted { compact_revision }) => {
-                        self.watchers.remove(&id);
-                        let mut response = self.response(id, revision);
-                        response.set_canceled(true);
+                Err(reason) => {
+                    self.watchers.by_id.remove(&id);
+
+                    let mut response = self.response(id, round.revision);
+                    response.set_canceled(true);
+                    response.set_cancel_reason(reason.to_string());
+                    if let EtcdError::Compacted { compact_revision } = reason {
                         response.set_compact_revision(compact_revision);
-                        let reason = EtcdError::Compacted { compact_revision };
-                        response.set_cancel_reason(reason.to_string());
-                        self.send(response).await?;
                     }
-                    Err(error) => return Err(Error::from(error).into()),
+                    self.send(response).await?;
                 }
             }
         }
+        Ok(())
     }
 
-    async fn send_batch(&mut self, id: i64, batch: EventBatch) -> std::result::Result<(), End> {
-        let Some(watcher) = self.watchers.get_mut(&id) else {
+    /// Moves a watcher past the batch, and sends its events. With a `registration`, the watcher is
+    /// idle afterwards.
+    async fn send_batch(
+        &mut self,
+        id: i64,
+        batch: EventBatch,
+        registration: Option<Registration>,
+    ) -> std::result::Result<(), End> {
+        let Some(watcher) = self.watchers.by_id.get_mut(&id) else {
             return Ok(());
         };
+
         watcher.next = batch.next_revision;
+        match registration {
+            Some(registration) => watcher.state = WatcherState::Idle(registration),
+            None => self.watchers.behind.push_back(id),
+        }
+
         if batch.events.is_empty() {
             return Ok(());
         }
@@ -245,7 +380,7 @@ impl Watching<'_> {
             Some(Kind::cancel_request(cancel)) => {
                 let id = cancel.get_watch_id();
                 // An unknown watcher was already cancelled, and the client was notified.
-                if self.watchers.remove(&id).is_none() {
+                if !self.watchers.remove(id) {
                     return Ok(());
                 }
                 let mut response = self.response(id, self.present().await?);
@@ -253,9 +388,7 @@ impl Watching<'_> {
                 self.send(response).await
             }
             Some(Kind::progress_request(_)) => {
-                // Whatever happened up to this revision was sent when this is.
-                let revision = self.present().await?;
-                self.deliver().await?;
+                let revision = self.catch_up().await?;
                 self.send(self.response(NO_WATCHER, revision)).await
             }
             None => Ok(()),
@@ -310,7 +443,7 @@ impl Watching<'_> {
     /// A watcher for the request, or why there is none.
     fn admit(&self, create: &WatchCreateRequest) -> std::result::Result<Watcher, &'static str> {
         let id = create.get_watch_id();
-        if id < 0 || (id > 0 && self.watchers.contains_key(&id)) {
+        if id < 0 || (id > 0 && self.watchers.by_id.contains_key(&id)) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
         // The empty key is the smallest there is.
@@ -322,11 +455,13 @@ impl Watching<'_> {
         if keys.is_empty() {
             return Err("mvcc: watcher range is empty");
         }
-        let interest_bytes = key.len() + create.get_range_end().len();
-        let known_bytes: usize = self.watchers.values().map(|one| one.interest_bytes).sum();
-        if self.watchers.len() >= WATCHERS_MAX || known_bytes + interest_bytes > WATCHED_BYTES_MAX {
+
+        let bytes = key.len() + create.get_range_end().len() + WATCHER_OVERHEAD;
+        let memory = self.connection.admit_watcher(bytes);
+        let Some(memory) = memory.filter(|_| self.watchers.by_id.len() < WATCHERS_MAX) else {
             return Err("etcdserver: too many watchers");
-        }
+        };
+
         let filtered = |kind| create.get_filters().contains(&kind);
         Ok(Watcher {
             interest: WatchFilter {
@@ -335,8 +470,9 @@ impl Watching<'_> {
                 deletes: !filtered(WatchCreateRequest_FilterType::NODELETE),
                 previous: create.get_prev_kv(),
             },
-            interest_bytes,
+            _memory: memory,
             next: 0,
+            state: WatcherState::Behind,
             progress: create.get_progress_notify(),
             had_events: false,
             fragment: create.get_fragment(),
@@ -344,7 +480,7 @@ impl Watching<'_> {
     }
 
     fn free_id(&mut self) -> i64 {
-        while self.watchers.contains_key(&self.next_id) {
+        while self.watchers.by_id.contains_key(&self.next_id) {
             self.next_id += 1;
         }
         let id = self.next_id;
@@ -353,11 +489,13 @@ impl Watching<'_> {
     }
 
     async fn report_progress(&mut self) -> std::result::Result<(), End> {
+        let revision = self.catch_up().await?;
+
         let mut silent = Vec::new();
-        for (id, watcher) in &mut self.watchers {
+        for (id, watcher) in &mut self.watchers.by_id {
             let had_events = std::mem::take(&mut watcher.had_events);
             if watcher.progress && !had_events {
-                silent.push((*id, watcher.next - 1));
+                silent.push((*id, revision.max(watcher.next - 1)));
             }
         }
         for (id, revision) in silent {
