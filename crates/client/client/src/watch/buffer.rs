@@ -21,6 +21,10 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn insert(&mut self, commit_ts: TimeStamp, change: Change) {
         if self.slice_end.is_some_and(|end| commit_ts > end) {
             return;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use runtime::quota::Reservation;
 use runtime::{Instant, Runtime, Sleep};
 use txn_types::{KeyRange, TimeStamp, span_above};
 
@@ -190,6 +191,8 @@ struct Driver {
     report_at: Instant,
     examination: Examination,
     buffer: Buffer,
+    /// The bytes of `buffer` and of the feed's open transactions, if the watch has a quota.
+    memory: Option<Reservation>,
     /// The position at which the feed has subscribed.
     slice_start: TimeStamp,
     ready: VecDeque<WatchEvent>,
@@ -205,6 +208,7 @@ impl Driver {
     ) -> Driver {
         let runtime = subject.runtime();
         let now = runtime.clock.now();
+        let memory = options.memory_quota.as_ref().map(Reservation::empty);
 
         Driver {
             phase: match options.start {
@@ -218,6 +222,7 @@ impl Driver {
             report_at: now + STALL_REPORT_INTERVAL,
             examination: Examination::Idle(runtime.timer.sleep(EXAMINE_INTERVAL)),
             buffer: Buffer::default(),
+            memory,
             slice_start: position,
             ready: VecDeque::new(),
             subject,
@@ -324,15 +329,29 @@ impl Driver {
             self.begin_next_slice();
         }
 
-        let limit_bytes = self.options.buffer_bytes;
+        let limit_bytes = self.buffer_bytes_max();
         let room_bytes = limit_bytes.checked_sub(self.feed.unmatched_bytes());
         let fits = room_bytes.is_some_and(|bytes| self.buffer.shrink_to(bytes));
+
+        if let Some(memory) = &mut self.memory {
+            memory.force_resize(self.buffer.bytes() + self.feed.unmatched_bytes());
+        }
 
         // What is complete is delivered first.
         if !fits && self.ready.is_empty() {
             return Err(Error::Backlog { limit_bytes });
         }
         Ok(())
+    }
+
+    /// Returns what the watch may buffer now.
+    fn buffer_bytes_max(&self) -> usize {
+        let Some(memory) = &self.memory else {
+            return self.options.buffer_bytes;
+        };
+
+        let affordable_bytes = memory.bytes() + memory.quota().available();
+        affordable_bytes.min(self.options.buffer_bytes)
     }
 
     /// Asks the stores for twice as much time as the last slice had, unless that is all there is.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use runtime::quota::Quota;
 use txn_types::TimeStamp;
 
 use crate::{Error, Result};
@@ -44,6 +45,7 @@ pub struct WatchOptions {
     /// The name of the watch, and how long it keeps its history after it has ended.
     pub(super) hold: Option<(String, Duration)>,
     pub(super) buffer_bytes: usize,
+    pub(super) memory_quota: Option<Quota>,
 }
 
 impl WatchOptions {
@@ -55,6 +57,7 @@ impl WatchOptions {
             reports_locks_at_once: false,
             hold: None,
             buffer_bytes: BUFFER_BYTES_DEFAULT,
+            memory_quota: None,
         }
     }
 
@@ -110,6 +113,15 @@ impl WatchOptions {
     #[must_use]
     pub fn buffer_bytes(mut self, bytes: usize) -> WatchOptions {
         self.buffer_bytes = bytes;
+        self
+    }
+
+    /// Charges the buffer to `quota`, for a server that runs many watches. While the quota has less
+    /// room than [`buffer_bytes`](Self::buffer_bytes), that room is the limit of the buffer, and
+    /// [`Error::Backlog`] reports it.
+    #[must_use]
+    pub fn memory_quota(mut self, quota: Quota) -> WatchOptions {
+        self.memory_quota = Some(quota);
         self
     }
 
