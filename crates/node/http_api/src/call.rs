@@ -13,7 +13,7 @@ use txn_types::{KeyRange, TimeStamp};
 
 use crate::error::{ApiError, Code, Result, invalid};
 use crate::keyspaces::Keyspace;
-use crate::memory::MemoryBudget;
+use crate::memory::RequestMemory;
 use crate::query::Query;
 use crate::routes::{Operation, Route};
 use crate::shares::Share;
@@ -26,7 +26,7 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
     /// For a response that has values.
-    pub(crate) memory: MemoryBudget,
+    pub(crate) memory: RequestMemory,
     pub(crate) share: Option<Arc<Share>>,
     /// Whether the caller's quota of records has admitted it.
     pub(crate) is_within_quota: AtomicBool,

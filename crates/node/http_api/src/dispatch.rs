@@ -9,14 +9,15 @@ use axum::response::Response;
 use futures::TryStreamExt as _;
 use hyper::body::{Body as _, Incoming};
 use runtime::Runtime;
+use runtime::quota::Quota;
 use security::Caller;
 use tokio::sync::Semaphore;
 
 use crate::call::{Authorizer, Call};
 use crate::error::{ApiError, Code, Result, invalid};
 use crate::keyspaces::Keyspaces;
-use crate::limits::{BODY_TIMEOUT, COPIES, REQUEST_BYTES_MIN};
-use crate::memory::{MemoryBudget, Reservation};
+use crate::limits::{BODY_TIMEOUT, COPIES, Quotas, REQUEST_BYTES_MIN};
+use crate::memory::{Charge, RequestMemory};
 use crate::query::{Query, percent_decoded};
 use crate::routes::{self, Operation, Route};
 use crate::shares::Shares;
@@ -27,7 +28,7 @@ use crate::{guard, key, list, metrics, openapi, txn, wire};
 pub(crate) struct Api {
     pub(crate) keyspaces: Keyspaces,
     pub(crate) body_bytes_max: usize,
-    pub(crate) memory: MemoryBudget,
+    pub(crate) quotas: Quotas,
     pub(crate) shares: Shares,
     /// One permit for each list that may read.
     pub(crate) lists: Semaphore,
@@ -36,14 +37,16 @@ pub(crate) struct Api {
 }
 
 impl Api {
+    /// `connection_memory` is the share of the connection on which the request has arrived.
     pub(crate) async fn respond(
         &self,
+        connection_memory: &Quota,
         caller: Option<Caller>,
         request: Request<Incoming>,
     ) -> Response {
         let uri = request.uri().clone();
 
-        let response = match self.route(caller, request).await {
+        let response = match self.route(connection_memory, caller, request).await {
             Ok(response) => response,
             Err(error) => error_response(error, uri.path()),
         };
@@ -51,12 +54,19 @@ impl Api {
         guard::with_safety_headers(response)
     }
 
-    async fn route(&self, caller: Option<Caller>, request: Request<Incoming>) -> Result<Response> {
+    async fn route(
+        &self,
+        connection_memory: &Quota,
+        caller: Option<Caller>,
+        request: Request<Incoming>,
+    ) -> Result<Response> {
         let (route, encoded_key) = routes::find(request.method(), request.uri().path())?;
         let key = percent_decoded(encoded_key)?;
 
         let began = self.runtime.clock.now();
-        let outcome = self.serve(route, key, caller, request).await;
+        let outcome = self
+            .serve(route, key, connection_memory, caller, request)
+            .await;
 
         let elapsed = self.runtime.clock.now() - began;
         let histogram = metrics::REQUEST_SECONDS.with_label_values(&[route.operation.name()]);
@@ -68,6 +78,7 @@ impl Api {
         &self,
         route: &'static Route,
         key: Vec<u8>,
+        connection_memory: &Quota,
         mut caller: Option<Caller>,
         request: Request<Incoming>,
     ) -> Result<Response> {
@@ -80,9 +91,14 @@ impl Api {
         }
 
         let share = caller.as_ref().and_then(|caller| self.shares.of(caller));
-        let memory = self.memory.within(share.as_deref());
-        let _of_request = memory.reserve(REQUEST_BYTES_MIN)?;
-        let (body, _of_body) = self.read(body, &memory).await?;
+        let quota = match &share {
+            Some(share) => &share.request_memory,
+            None => connection_memory,
+        };
+
+        let memory = RequestMemory::new(quota, self.quotas.request_bytes_max);
+        let mut request_charge = memory.charge(REQUEST_BYTES_MIN)?;
+        let body = self.read(body, &mut request_charge).await?;
 
         let keyspace = self.keyspaces.get(query.text("keyspace")?).await?;
         let call = Call {
@@ -119,23 +135,18 @@ impl Api {
         ))
     }
 
-    /// Reserves the memory of a body as its bytes arrive, beyond that of every request.
-    async fn read(
-        &self,
-        body: Incoming,
-        memory: &MemoryBudget,
-    ) -> Result<(Vec<u8>, Vec<Reservation>)> {
+    /// Grows the charge of the request as the bytes of its body arrive.
+    async fn read(&self, body: Incoming, charge: &mut Charge) -> Result<Vec<u8>> {
         if body.size_hint().lower() > self.body_bytes_max as u64 {
             return Err(self.body_too_large());
         }
         if body.is_end_stream() {
-            return Ok(Default::default());
+            return Ok(Vec::new());
         }
 
         let reading = async {
             let mut chunks = Body::new(body).into_data_stream();
             let mut bytes = Vec::new();
-            let mut reservations = Vec::new();
 
             let broken = |error| invalid(format!("failed to read the body: {error}"));
             while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
@@ -143,13 +154,10 @@ impl Api {
                     return Err(self.body_too_large());
                 }
 
-                let needed_bytes = COPIES * (bytes.len() + chunk.len());
-                while (reservations.len() + 1) * REQUEST_BYTES_MIN < needed_bytes {
-                    reservations.push(memory.reserve(REQUEST_BYTES_MIN)?);
-                }
+                charge.grow_to(COPIES * (bytes.len() + chunk.len()))?;
                 bytes.extend_from_slice(&chunk);
             }
-            Ok((bytes, reservations))
+            Ok(bytes)
         };
 
         match self.runtime.timer.timeout(BODY_TIMEOUT, reading).await {

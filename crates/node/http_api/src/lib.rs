@@ -16,6 +16,7 @@ mod metrics;
 mod openapi;
 mod precondition;
 mod query;
+mod read_buffer;
 mod records;
 mod routes;
 mod shares;

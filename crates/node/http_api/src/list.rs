@@ -18,6 +18,7 @@ use crate::batch_reader::BatchReader;
 use crate::call::{Attempt, Call};
 use crate::error::{Result, invalid};
 use crate::limits::{PAGE_BYTES, PAGE_COUNT_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
+use crate::memory::RequestMemory;
 use crate::query::{Query, span_of};
 use crate::shares::take_turn;
 use crate::wire::{self, Data, Item, Timestamp};
@@ -155,6 +156,7 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
 
     let reader = PageReader {
         gateway: call.gateway(),
+        memory: &call.memory,
         snapshot: &snapshot,
         range: &range,
         direction,
@@ -165,13 +167,14 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
         call.require_no_gap_since(&range, ts).await?;
     }
 
-    let body = call.memory.body(wire::json_body(&page))?;
+    let body = call.memory.charge_json(&page)?.into_json_body(&page);
     Ok(wire::response(wire::JSON, body))
 }
 
 /// Reads one page of a range.
 struct PageReader<'a> {
     gateway: &'a Gateway,
+    memory: &'a RequestMemory,
     snapshot: &'a Snapshot,
     range: &'a KeyRange,
     direction: Direction,
@@ -224,6 +227,7 @@ impl PageReader<'_> {
         let mut items = Vec::new();
         let mut page_bytes = 0;
         let mut keys_done = 0;
+        let mut charge = self.memory.charge(0)?;
 
         let page_keys = &keys[..keys.len().min(self.limit)];
         let mut reader = BatchReader::new(self.gateway, page_keys, self.snapshot.timestamp());
@@ -236,8 +240,13 @@ impl PageReader<'_> {
 
                 // A range deletion since the scan also removes the versions of this snapshot.
                 keys_done += 1;
-                page_bytes += item.as_ref().map_or(0, Item::bytes);
-                items.extend(item);
+                let Some(item) = item else {
+                    continue;
+                };
+
+                charge.grow(item.bytes())?;
+                page_bytes += wire::json_bytes(&item);
+                items.push(item);
             }
         }
 

@@ -15,6 +15,7 @@ use futures::FutureExt as _;
 use futures::future::{join_all, select};
 use http_port::{Accepted, EventLoop, Guard, Http1Limits, accept_all};
 use hyper::service::service_fn;
+use runtime::quota::Quota;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, ShutdownWait, shutdown_pair};
 use security::{
     Caller, ClientCertificate, Gate, HttpAcceptor, HttpVersions, Security, identity_of,
@@ -27,8 +28,8 @@ use tokio::sync::Semaphore;
 use crate::dispatch::Api;
 use crate::guard;
 use crate::keyspaces::Keyspaces;
-use crate::limits::Limits;
-use crate::memory::MemoryBudget;
+use crate::limits::{HEAD_BYTES_MAX, Limits, Quotas, share_of};
+use crate::read_buffer::ChargedStream;
 use crate::shares::Shares;
 use crate::watch::Watches;
 
@@ -39,8 +40,7 @@ const LIMITS: Http1Limits = Http1Limits {
     // A load balancer should be the one to close an idle connection, commonly after 60 s. Otherwise
     // it may send a request just as this server closes.
     head_timeout: Duration::from_secs(75),
-    // Hyper limits the URL in it to 64 KiB.
-    head_bytes_max: 128 << 10,
+    head_bytes_max: HEAD_BYTES_MAX,
     read_timeout: None,
     write_timeout: Duration::from_secs(30),
 };
@@ -56,6 +56,8 @@ pub struct ApiOptions {
     pub allowed_hosts: Vec<String>,
     /// The limits.
     pub limits: Limits,
+    /// The quota for requests, unread responses and watches.
+    pub memory: Quota,
     /// The number of threads, at least 1.
     pub threads: usize,
     /// The TLS settings and the access policy of the server.
@@ -171,16 +173,22 @@ impl Connections {
     ) -> Connections {
         let security = &options.security;
         let limits = options.limits;
+        let quotas = Quotas::new(options.memory);
 
-        let watches = Watches::new(limits.watches_max, runtime.timer.clone(), draining.clone());
+        let watches = Watches::new(
+            limits.watches_max,
+            quotas.watches.clone(),
+            runtime.timer.clone(),
+            draining.clone(),
+        );
 
         Connections {
             api: Api {
                 keyspaces,
                 body_bytes_max: limits.body_bytes_max,
-                memory: MemoryBudget::new(limits.in_flight_bytes_max()),
-                shares: Shares::new(limits),
-                lists: Semaphore::new(limits.lists_max()),
+                shares: Shares::new(limits, quotas.clone()),
+                lists: Semaphore::new(quotas.lists_max()),
+                quotas,
                 watches: Arc::new(watches),
                 runtime: runtime.clone(),
             },
@@ -233,7 +241,8 @@ impl Connections {
         match &self.acceptor {
             None => {
                 let drain = self.draining.wait();
-                self.serve_requests(&mut stream, None, drain).await?;
+                self.serve_requests(&mut stream, address, None, drain)
+                    .await?;
             }
             // A plain connection must not keep room for the state of TLS.
             Some(acceptor) => Box::pin(self.serve_tls(acceptor, &mut stream, address)).await?,
@@ -274,19 +283,26 @@ impl Connections {
         let stream = accepted.stream;
         let serve = |invalid: ShutdownWait| {
             let drain = select(invalid, self.draining.wait()).map(drop);
-            self.serve_requests(stream, caller, drain)
+            self.serve_requests(stream, address, caller, drain)
         };
         accepted.certificate.drain_when_invalid(serve).await
     }
 
     async fn serve_requests(
         &self,
-        stream: impl AsyncRead + AsyncWrite,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        address: SocketAddr,
         caller: Option<Caller>,
         drain: impl Future<Output = ()>,
     ) -> io::Result<()> {
+        let quotas = &self.api.quotas;
+        let stream = ChargedStream::new(stream, &quotas.read_buffers);
+        let connection_memory = share_of(&quotas.api, &address.to_string());
+
         let service = service_fn(|request| {
-            let response = self.api.respond(caller.clone(), request);
+            let response = self
+                .api
+                .respond(&connection_memory, caller.clone(), request);
             response.map(Ok::<_, Infallible>).boxed()
         });
 

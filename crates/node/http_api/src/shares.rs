@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use access::Role;
 use parking_lot::Mutex;
+use runtime::quota::Quota;
 use security::Caller;
 use tokio::sync::Semaphore;
 
-use crate::limits::{Limits, SHARES};
+use crate::limits::{Limits, Quotas, SHARES, share_of};
 use crate::watch::FeedQuota;
 
 /// The feeds and the catch-ups of a name's watches. Each has a buffer.
@@ -17,7 +18,8 @@ const CATCH_UPS_MAX: usize = 4;
 
 /// The permits of one name. It takes them before those of the server.
 pub(crate) struct Share {
-    pub(crate) bytes: Arc<Semaphore>,
+    pub(crate) request_memory: Quota,
+    pub(crate) catch_up_memory: Quota,
     pub(crate) lists: Semaphore,
     pub(crate) catch_ups: Semaphore,
     pub(crate) feeds: FeedQuota,
@@ -27,14 +29,16 @@ pub(crate) struct Share {
 
 pub(crate) struct Shares {
     limits: Limits,
+    quotas: Quotas,
     /// Only the CA can add names.
     by_name: Mutex<HashMap<String, Arc<Share>>>,
 }
 
 impl Shares {
-    pub(crate) fn new(limits: Limits) -> Shares {
+    pub(crate) fn new(limits: Limits, quotas: Quotas) -> Shares {
         Shares {
             limits,
+            quotas,
             by_name: Mutex::default(),
         }
     }
@@ -48,8 +52,9 @@ impl Shares {
         let part_of = |limit: usize| Semaphore::new(limit.div_ceil(SHARES));
         let new_share = || {
             Arc::new(Share {
-                bytes: part_of(self.limits.in_flight_bytes_max()).into(),
-                lists: part_of(self.limits.lists_max()),
+                request_memory: share_of(&self.quotas.api, caller.name()),
+                catch_up_memory: share_of(&self.quotas.watches, caller.name()),
+                lists: part_of(self.quotas.lists_max()),
                 catch_ups: Semaphore::new(CATCH_UPS_MAX),
                 feeds: FeedQuota::new(FEEDS_MAX),
                 watches: part_of(self.limits.watches_max).into(),

@@ -1,6 +1,7 @@
 //! The JSON forms that all routes share: keys and values, timestamps, and stored pairs.
 
 use std::borrow::Cow;
+use std::io;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
@@ -178,18 +179,39 @@ pub(crate) fn write_json(buffer: &mut Vec<u8>, document: &impl Serialize) {
     serde_json::to_writer(buffer, document).expect("the documents of the API are valid JSON");
 }
 
-pub(crate) fn json_body(document: &impl Serialize) -> Vec<u8> {
-    let mut body = Vec::new();
-    write_json(&mut body, document);
+/// Appends `document` and a newline, which keeps the prompt of a shell on a line of its own.
+pub(crate) fn write_json_line(buffer: &mut Vec<u8>, document: &impl Serialize) {
+    write_json(buffer, document);
+    buffer.push(b'\n');
+}
 
-    // Keeps the prompt of a shell on a line of its own.
-    body.push(b'\n');
-    body
+/// Returns the number of bytes that [`write_json`] would append.
+pub(crate) fn json_bytes(document: &impl Serialize) -> usize {
+    let mut counter = ByteCounter(0);
+    serde_json::to_writer(&mut counter, document).expect("the documents of the API are valid JSON");
+    counter.0
+}
+
+/// A writer that keeps only the number of bytes.
+struct ByteCounter(usize);
+
+impl io::Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// For a document that is always small.
 pub(crate) fn json_response(document: &impl Serialize) -> Response {
-    response(JSON, json_body(document).into())
+    let mut body = Vec::new();
+    write_json_line(&mut body, document);
+
+    response(JSON, body.into())
 }
 
 pub(crate) fn response(content_type: &'static str, body: Body) -> Response {

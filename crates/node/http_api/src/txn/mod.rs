@@ -21,7 +21,7 @@ pub(crate) use self::turns::KeyTurns;
 use self::view::{OperationResult, UNCOMMITTED, View, check_read_size};
 use crate::call::Call;
 use crate::error::Result;
-use crate::memory::Reservation;
+use crate::memory::Charge;
 use crate::records::transact_once;
 use crate::wire::{self, Timestamp};
 
@@ -37,7 +37,7 @@ pub(crate) struct TxnResponse {
     results: Vec<Option<OperationResult>>,
     /// Its memory, which must not be refused after the commit. A recorded response has none yet.
     #[serde(skip)]
-    reservation: Option<Reservation>,
+    charge: Option<Charge>,
 }
 
 pub(crate) async fn txn(mut call: Call) -> Result<Response> {
@@ -77,12 +77,11 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
         }
     }
 
-    let json = wire::json_body(&response);
-    let body = match response.reservation {
-        Some(reservation) => reservation.into_body(json),
-        None => call.memory.body(json)?,
+    let charge = match response.charge.take() {
+        Some(charge) => charge,
+        None => call.memory.charge_json(&response)?,
     };
-    Ok(wire::response(wire::JSON, body))
+    Ok(wire::response(wire::JSON, charge.into_json_body(&response)))
 }
 
 /// Makes one attempt, up to its commit.
@@ -114,10 +113,14 @@ async fn run(
         results.push(result);
     }
 
-    Ok(TxnResponse {
+    let mut response = TxnResponse {
         succeeded,
         timestamp: view.finish().await?,
         results,
-        reservation: Some(call.memory.reserve(result_bytes)?),
-    })
+        charge: None,
+    };
+
+    // The body will not be longer: no commit timestamp has more digits than `UNCOMMITTED`.
+    response.charge = Some(call.memory.charge_json(&response)?);
+    Ok(response)
 }

@@ -15,7 +15,7 @@ use crate::batch_reader::BatchReader;
 use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::limits::{TXN_RANGE_KEYS_MAX, TXN_READ_BYTES_MAX};
-use crate::memory::Reservation;
+use crate::memory::Charge;
 use crate::query::span_of;
 use crate::records::{Ttl, expire_after};
 use crate::wire::{Data, Item, Timestamp};
@@ -72,7 +72,7 @@ pub(super) struct View<'a> {
     loaded_bytes: usize,
     /// The keys that its ranges have had so far.
     range_keys: usize,
-    reservations: Vec<Reservation>,
+    charges: Vec<Charge>,
 }
 
 impl<'a> View<'a> {
@@ -85,7 +85,7 @@ impl<'a> View<'a> {
             read_set: ReadSet::default(),
             loaded_bytes: 0,
             range_keys: 0,
-            reservations: Vec::new(),
+            charges: Vec::new(),
         }
     }
 
@@ -141,7 +141,7 @@ impl<'a> View<'a> {
         self.loaded_bytes += bytes;
         check_read_size(self.loaded_bytes)?;
 
-        self.reservations.push(self.call.memory.reserve(bytes)?);
+        self.charges.push(self.call.memory.charge(bytes)?);
         Ok(())
     }
 

@@ -5,17 +5,19 @@
 //! range has a change. It never waits for a subscriber.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
 use client::{Error, Gateway, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
+use runtime::quota::Quota;
 use tokio::sync::{Notify, Semaphore};
 use txn_types::{KeyRange, TimeStamp};
 
+use super::batch::{Batch, BatchBuilder};
 use super::events::{EncodedChange, Values};
 use crate::error::Result;
+use crate::limits::SHARES;
 use crate::query::span_of;
 
 /// Beyond this many feeds, a new one covers all that its watcher's bounds allow.
@@ -24,37 +26,8 @@ const REGIONAL_FEEDS_MAX: usize = 16;
 const COMMON_FEEDS_MAX: usize = 32;
 
 /// The changes that a watch of the `client` crate may buffer, and also those by which a subscriber
-/// may lag behind its feed.
+/// may lag behind its feed on a server with enough memory.
 pub(super) const BUFFER_BYTES: usize = 32 << 20;
-
-/// The changes between two resolved timestamps.
-pub(super) struct Batch {
-    /// In key order.
-    pub(super) changes: Vec<EncodedChange>,
-    pub(super) resolved_ts: TimeStamp,
-    pub(super) bytes: usize,
-}
-
-impl Batch {
-    pub(super) fn new(mut changes: Vec<EncodedChange>, resolved_ts: TimeStamp) -> Arc<Batch> {
-        changes.sort_by(|left, right| left.key.cmp(&right.key));
-
-        Arc::new(Batch {
-            bytes: changes.iter().map(EncodedChange::bytes).sum(),
-            changes,
-            resolved_ts,
-        })
-    }
-
-    /// Returns the indexes of the changes in `range`.
-    pub(super) fn indexes_in(&self, range: &KeyRange) -> Range<usize> {
-        let changes = &self.changes;
-
-        let start = changes.partition_point(|change| change.key < range.start);
-        let end = changes.partition_point(|change| range.ends_after(&change.key));
-        start..end
-    }
-}
 
 /// A key, and the start timestamp of the transaction that has locked it.
 pub(super) type Lock = (Vec<u8>, TimeStamp);
@@ -106,6 +79,7 @@ struct Feed {
     range: KeyRange,
     /// A change is serialized once, so all subscribers get the same values.
     values: Values,
+    memory: Quota,
     state: Mutex<FeedState>,
 }
 
@@ -146,7 +120,7 @@ impl Drop for Subscription {
 }
 
 impl Feed {
-    fn new(range: KeyRange, values: Values, position: TimeStamp) -> Arc<Feed> {
+    fn new(range: KeyRange, values: Values, position: TimeStamp, memory: Quota) -> Arc<Feed> {
         let state = FeedState {
             position,
             ..FeedState::default()
@@ -155,6 +129,7 @@ impl Feed {
         Arc::new(Feed {
             range,
             values,
+            memory,
             state: Mutex::new(state),
         })
     }
@@ -189,8 +164,8 @@ impl Feed {
     }
 
     /// Publishes all changes between the position and `resolved_ts`.
-    fn publish(&self, changes: Vec<EncodedChange>, resolved_ts: TimeStamp) {
-        let batch = Batch::new(changes, resolved_ts);
+    fn publish(&self, changes: BatchBuilder, resolved_ts: TimeStamp) {
+        let batch = changes.finish(resolved_ts);
 
         let mut state = self.state.lock();
         state.position = resolved_ts;
@@ -198,7 +173,7 @@ impl Feed {
             return;
         }
 
-        state.published_bytes += batch.bytes;
+        state.published_bytes += batch.bytes();
         let published_bytes = state.published_bytes;
 
         for subscriber in state.subscribers.values_mut() {
@@ -211,9 +186,10 @@ impl Feed {
         }
 
         // A subscriber keeps whole batches in memory, so its lag counts the bytes of all ranges.
+        let lag_bytes_max = BUFFER_BYTES.min(self.memory.capacity() / SHARES);
         state.subscribers.retain(|_, subscriber| {
             let oldest = subscriber.unread.front();
-            oldest.is_none_or(|(_, bytes_then)| published_bytes - bytes_then <= BUFFER_BYTES)
+            oldest.is_none_or(|(_, bytes_then)| published_bytes - bytes_then <= lag_bytes_max)
         });
     }
 
@@ -241,17 +217,36 @@ impl Feed {
         }
     }
 
+    /// Ends the feed, and frees its unread batches. Their watchers catch up when there is room.
+    fn end_for_lack_of_memory(&self) {
+        // A subscriber with an unread batch has been woken already.
+        let mut state = self.state.lock();
+        state
+            .subscribers
+            .retain(|_, subscriber| subscriber.unread.is_empty());
+        drop(state);
+
+        self.end(Cause::Other);
+    }
+
     /// Publishes the events of `watch` until it fails, or no subscriber is left.
     async fn follow(self: Arc<Self>, mut watch: Watch) {
-        let mut unresolved = Vec::new();
+        let mut unresolved = BatchBuilder::new(&self.memory);
 
         while !self.end_if_unused() {
             match watch.next().await {
                 Some(Ok(WatchEvent::Changes {
                     commit_ts, changes, ..
-                })) => unresolved.extend(EncodedChange::all(commit_ts, changes, self.values)),
+                })) => {
+                    let changes = EncodedChange::all(commit_ts, changes, self.values);
+
+                    if unresolved.add_commit(changes).is_err() {
+                        self.end_for_lack_of_memory();
+                    }
+                }
                 Some(Ok(WatchEvent::Resolved { ts, .. })) => {
-                    self.publish(std::mem::take(&mut unresolved), ts);
+                    self.publish(unresolved, ts);
+                    unresolved = BatchBuilder::new(&self.memory);
                 }
                 Some(Ok(WatchEvent::Stalled(client::Stall {
                     lock: Some(lock), ..
@@ -259,6 +254,9 @@ impl Feed {
                 Some(Ok(_)) => {}
                 // Each watcher that the error concerns gets it from its private watch.
                 Some(Err(Error::Reset { start, .. })) => self.end(Cause::Gap(start)),
+                Some(Err(Error::Backlog { limit_bytes, .. })) if limit_bytes < BUFFER_BYTES => {
+                    self.end_for_lack_of_memory();
+                }
                 Some(Err(Error::Backlog { .. })) => self.end(Cause::Backlog),
                 Some(Err(_)) | None => self.end(Cause::Other),
             }
@@ -312,6 +310,7 @@ impl SharedFeeds {
         gateway: &Gateway,
         scope: &Scope,
         own_quota: Option<&FeedQuota>,
+        memory: &Quota,
     ) -> Result<Subscription> {
         let Scope {
             values,
@@ -352,12 +351,15 @@ impl SharedFeeds {
             bounds.clone()
         };
 
-        let options = values.request(WatchOptions::now().buffer_bytes(BUFFER_BYTES));
+        let options = WatchOptions::now()
+            .buffer_bytes(BUFFER_BYTES)
+            .memory_quota(memory.clone());
+        let options = values.request(options);
         let watch = gateway.watch(span_of(&covered), options).await?;
         let position = watch.position().expect("only a snapshot has no position");
 
         // The first subscriber joins before the task can find the feed unused.
-        let feed = Feed::new(covered, *values, position);
+        let feed = Feed::new(covered, *values, position, memory.clone());
         let subscription = feed.subscribe(range).expect("a new feed covers its range");
 
         self.feeds.lock().push(feed.clone());
@@ -390,7 +392,19 @@ mod tests {
 
     fn publish(feed: &Feed, key: &str, value_bytes: usize, ts: u64) {
         let change = EncodedChange::new(ts.into(), key.into(), Some(vec![b'v'; value_bytes]));
-        feed.publish(vec![change], ts.into());
+
+        let mut changes = BatchBuilder::new(&feed.memory);
+        changes.add_commit([change]).unwrap();
+        feed.publish(changes, ts.into());
+    }
+
+    fn feed_of(range: KeyRange) -> Arc<Feed> {
+        Feed::new(
+            range,
+            Values::New,
+            1.into(),
+            Quota::root("watches", 1 << 30),
+        )
     }
 
     fn subscribe(feed: &Arc<Feed>, prefix: &str) -> Option<Subscription> {
@@ -399,7 +413,7 @@ mod tests {
 
     #[test]
     fn change_wakes_only_the_subscribers_of_its_key() {
-        let feed = Feed::new(KeyRange::new(b"a", b"c"), Values::New, 1.into());
+        let feed = feed_of(KeyRange::new(b"a", b"c"));
         let of_a = subscribe(&feed, "a").unwrap();
         let of_b = subscribe(&feed, "b").unwrap();
         assert!(subscribe(&feed, "c").is_none());
@@ -415,7 +429,7 @@ mod tests {
 
     #[test]
     fn slow_subscriber_is_evicted_and_an_idle_one_is_not() {
-        let feed = Feed::new(KeyRange::default(), Values::New, 1.into());
+        let feed = feed_of(KeyRange::default());
         let slow = subscribe(&feed, "a").unwrap();
         let idle = subscribe(&feed, "b").unwrap();
 
@@ -427,8 +441,23 @@ mod tests {
     }
 
     #[test]
+    fn feed_without_memory_frees_its_unread_batches() {
+        let feed = feed_of(KeyRange::default());
+        let slow = subscribe(&feed, "a").unwrap();
+        let idle = subscribe(&feed, "b").unwrap();
+
+        publish(&feed, "a1", 1000, 2);
+        assert!(feed.memory.used() > 1000);
+
+        feed.end_for_lack_of_memory();
+        assert_eq!(feed.memory.used(), 0);
+        assert!(matches!(slow.take(), Delivery::Evicted));
+        assert!(matches!(idle.take(), Delivery::Ended(ts, _) if ts == 2.into()));
+    }
+
+    #[test]
     fn failed_feed_delivers_its_batches_before_its_end() {
-        let feed = Feed::new(KeyRange::default(), Values::New, 1.into());
+        let feed = feed_of(KeyRange::default());
         let subscription = subscribe(&feed, "a").unwrap();
 
         publish(&feed, "a1", 1, 2);

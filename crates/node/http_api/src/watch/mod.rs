@@ -15,7 +15,10 @@
 //! A watcher joins only feeds within its bounds, which are the caller's grant at first. It narrows
 //! them when a key outside its range holds its feed up. If the caller may start no more feeds, the
 //! watcher shares one of the whole grant, and returns to step 2 whenever that is held up.
+//!
+//! A feed that finds no memory for its changes fails, and a catch-up that finds none waits for it.
 
+mod batch;
 mod events;
 mod feeds;
 mod watcher;
@@ -27,6 +30,7 @@ use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
+use runtime::quota::Quota;
 use runtime::{Shutdown, Timer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use txn_types::TimeStamp;
@@ -36,7 +40,6 @@ pub(crate) use self::feeds::{FeedQuota, SharedFeeds};
 use self::watcher::Watcher;
 use crate::call::{Attempt, Call};
 use crate::error::{Code, Result, invalid};
-use crate::memory::MemoryBudget;
 use crate::shares::Share;
 use crate::wire::Timestamp;
 use crate::{metrics, wire};
@@ -46,15 +49,14 @@ pub(crate) const LAST_EVENT_ID: &str = "Last-Event-ID";
 
 /// The watchers that catch up at once. Others wait for their turn.
 const CATCH_UPS_MAX: usize = 32;
-/// The changes that catch-ups have collected, and that their clients have not read yet.
-const CAUGHT_UP_BYTES_MAX: usize = 512 << 20;
 
 /// What the watches of a server share.
 pub(crate) struct Watches {
     watches_max: usize,
     slots: Arc<Semaphore>,
     catch_ups: Semaphore,
-    caught_up: MemoryBudget,
+    /// The buffers of all feeds and catch-ups, and the changes that clients have not read yet.
+    memory: Quota,
     timer: Timer,
     stop: Shutdown,
 }
@@ -72,12 +74,12 @@ impl Drop for Slot {
 }
 
 impl Watches {
-    pub(crate) fn new(watches_max: usize, timer: Timer, stop: Shutdown) -> Watches {
+    pub(crate) fn new(watches_max: usize, memory: Quota, timer: Timer, stop: Shutdown) -> Watches {
         Watches {
             watches_max,
             slots: Arc::new(Semaphore::new(watches_max)),
             catch_ups: Semaphore::new(CATCH_UPS_MAX),
-            caught_up: MemoryBudget::new(CAUGHT_UP_BYTES_MAX),
+            memory,
             timer,
             stop,
         }

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{WatchEvent, WatchOptions};
+use client::{Error, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
+use runtime::quota::Quota;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::Watches;
+use super::batch::{Batch, BatchBuilder, NoRoom};
 use super::events::{self, EncodedChange, Event, Values};
-use super::feeds::{BUFFER_BYTES, Batch, Cause, Delivery, Lock, Scope, Subscription};
+use super::feeds::{BUFFER_BYTES, Cause, Delivery, Lock, Scope, Subscription};
 use crate::call::{Attempt, Authorizer, Call};
 use crate::error::{Code, Result};
 use crate::keyspaces::Keyspace;
 use crate::limits::CLUSTER_TIMEOUT;
-use crate::memory::Reservation;
 use crate::query::span_of;
 use crate::shares::{Share, take_turn};
 
@@ -23,8 +24,8 @@ use crate::shares::{Share, take_turn};
 /// that is silent for 60 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keeps a feed that fails at once from being restarted in a loop.
-const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
+/// Keeps a feed or a catch-up that fails at once from being restarted in a loop.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// After this many keys have held up its feeds, a watcher shares one only with those of its range.
 const NARROWINGS_MAX: u8 = 3;
@@ -40,8 +41,15 @@ enum Phase {
     Sending {
         batch: Arc<Batch>,
         commits: BTreeMap<TimeStamp, Vec<usize>>,
-        /// Set for the batch of a catch-up. A shared feed bounds its own batches.
-        _reservation: Option<Reservation>,
+    },
+}
+
+/// How an attempt to catch up has ended.
+enum CatchUp {
+    Next(Phase),
+    /// It has collected nothing, and can be repeated when this much memory is free.
+    NeedsMemory {
+        bytes: usize,
     },
 }
 
@@ -70,7 +78,7 @@ async fn subscribe(
     // Feeds start one at a time, so the client's own timeouts would add up.
     let subscribed = keyspace
         .feeds
-        .subscribe(&keyspace.gateway, scope, own_quota);
+        .subscribe(&keyspace.gateway, scope, own_quota, &watches.memory);
 
     match watches.timer.timeout(CLUSTER_TIMEOUT, subscribed).await {
         Ok(subscription) => subscription,
@@ -152,7 +160,7 @@ impl Watcher {
                 *start_ts,
             )),
             Phase::Reporting => Some(events::progress(self.position)),
-            Phase::Sending { batch, commits, .. } => {
+            Phase::Sending { batch, commits } => {
                 if let Some((commit_ts, indexes)) = commits.pop_first() {
                     self.position = commit_ts;
 
@@ -169,41 +177,97 @@ impl Watcher {
         event
     }
 
-    /// Collects the changes after the position. The turn ends before any is sent, and at a stall,
-    /// so neither a slow client nor a lock keeps other watchers from catching up.
+    /// Collects the changes after the position, or waits until the memory for them is free.
     async fn catch_up(&self) -> Result<Phase> {
+        let needed_bytes = match self.try_catch_up().await? {
+            CatchUp::Next(phase) => return Ok(phase),
+            CatchUp::NeedsMemory { bytes } => bytes,
+        };
+
+        self.watches.timer.sleep(RETRY_PAUSE).await;
+
+        // The watcher only waits for the room. Its next attempt reserves what it really needs.
+        let room = self.catch_up_memory().reserve_when_free(needed_bytes);
+        match self.watches.timer.timeout(HEARTBEAT_INTERVAL, room).await {
+            Ok(Ok(_)) | Err(_) => Ok(Phase::Reporting),
+            Ok(Err(exceeded)) => Err(Code::Backlog.because(format!(
+                "a commit is too large for this server ({exceeded}): list the keys, and watch \
+                 after that timestamp"
+            ))),
+        }
+    }
+
+    /// Returns the quota for the changes that this watcher collects by itself.
+    fn catch_up_memory(&self) -> &Quota {
+        match &self.share {
+            Some(share) => &share.catch_up_memory,
+            None => &self.watches.memory,
+        }
+    }
+
+    /// The turn ends before any change is sent, and at a stall, so neither a slow client nor a lock
+    /// keeps other watchers from catching up.
+    async fn try_catch_up(&self) -> Result<CatchUp> {
         let own_turns = self.share.as_ref().map(|share| &share.catch_ups);
         let turn = take_turn(own_turns, &self.watches.catch_ups);
         let Ok(_turn) = self.watches.timer.timeout(HEARTBEAT_INTERVAL, turn).await else {
-            return Ok(Phase::Reporting);
+            return Ok(CatchUp::Next(Phase::Reporting));
         };
 
         let values = self.scope.values;
-        let options = values.request(WatchOptions::after(self.position).buffer_bytes(BUFFER_BYTES));
+        let options = WatchOptions::after(self.position)
+            .buffer_bytes(BUFFER_BYTES)
+            .memory_quota(self.watches.memory.clone());
         let client = &self.keyspace.gateway.0;
-        let mut watch = client.watch(span_of(&self.scope.range), options).await?;
+        let span = span_of(&self.scope.range);
+        let mut watch = client.watch(span, values.request(options)).await?;
 
-        let mut collected = Vec::new();
-        loop {
-            match watch.next().await.expect("a watch ends with an error")? {
+        let mut collected = BatchBuilder::new(self.catch_up_memory());
+        let resolved_ts = loop {
+            let event = match watch.next().await.expect("a watch ends with an error") {
+                // The quota has cut the buffer short. A full one may be enough.
+                Err(Error::Backlog { limit_bytes, .. }) if limit_bytes < BUFFER_BYTES => {
+                    return Ok(CatchUp::NeedsMemory {
+                        bytes: BUFFER_BYTES,
+                    });
+                }
+                event => event?,
+            };
+
+            match event {
                 WatchEvent::Changes {
                     commit_ts, changes, ..
-                } => collected.extend(EncodedChange::all(commit_ts, changes, values)),
+                } => {
+                    let changes = EncodedChange::all(commit_ts, changes, values);
+                    let Err(NoRoom { needed_bytes }) = collected.add_commit(changes) else {
+                        continue;
+                    };
+
+                    // Commits arrive in order, so the batch can end before this one.
+                    match collected.last_commit_ts() {
+                        Some(last_commit_ts) => break last_commit_ts,
+                        None => {
+                            return Ok(CatchUp::NeedsMemory {
+                                bytes: needed_bytes,
+                            });
+                        }
+                    }
+                }
                 // Changes come just before their resolved timestamp, so none is lost here.
                 WatchEvent::Stalled(stall) => {
-                    return Ok(stall.lock.map_or(Phase::Reporting, Phase::Stalled));
+                    let phase = stall.lock.map_or(Phase::Reporting, Phase::Stalled);
+                    return Ok(CatchUp::Next(phase));
                 }
                 WatchEvent::Resolved { ts, .. }
-                    if ts >= self.subscription.start_ts || !collected.is_empty() =>
+                    if ts >= self.subscription.start_ts || collected.last_commit_ts().is_some() =>
                 {
-                    let batch = Batch::new(collected, ts);
-                    let memory = self.watches.caught_up.within(self.share.as_deref());
-                    let reservation = memory.reserve(batch.bytes)?;
-                    return Ok(self.sending(batch, Some(reservation)));
+                    break ts;
                 }
                 _ => {}
             }
-        }
+        };
+
+        Ok(CatchUp::Next(self.sending(collected.finish(resolved_ts))))
     }
 
     /// Waits for the next batch, or until a heartbeat is due.
@@ -212,7 +276,7 @@ impl Watcher {
 
         loop {
             match self.subscription.take() {
-                Delivery::Batch(batch) => return Ok(self.sending(batch, None)),
+                Delivery::Batch(batch) => return Ok(self.sending(batch)),
                 Delivery::Idle(ts) => self.position = self.position.max(ts),
                 Delivery::Stalled((key, start_ts)) if self.scope.range.contains(&key) => {
                     return Ok(Phase::Stalled((key, start_ts)));
@@ -259,7 +323,7 @@ impl Watcher {
         }
     }
 
-    fn sending(&self, batch: Arc<Batch>, reservation: Option<Reservation>) -> Phase {
+    fn sending(&self, batch: Arc<Batch>) -> Phase {
         let mut commits = BTreeMap::<TimeStamp, Vec<usize>>::new();
 
         for index in batch.indexes_in(&self.scope.range) {
@@ -270,15 +334,11 @@ impl Watcher {
             }
         }
 
-        Phase::Sending {
-            batch,
-            commits,
-            _reservation: reservation,
-        }
+        Phase::Sending { batch, commits }
     }
 
     async fn resubscribe(&mut self) -> Result<Phase> {
-        self.watches.timer.sleep(RESUBSCRIBE_PAUSE).await;
+        self.watches.timer.sleep(RETRY_PAUSE).await;
 
         self.subscription = subscribe(
             &self.watches,

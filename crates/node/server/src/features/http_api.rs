@@ -42,6 +42,7 @@ pub(crate) fn start(
         addr: port.addr(),
         allowed_hosts: allowed_hosts(config),
         limits: limits(config, sys::open_file_limit()),
+        memory: node.memory.http_api.clone(),
         threads: config.server.grpc_threads(),
         security: node.security.clone(),
     };
@@ -118,7 +119,6 @@ fn limits(config: &Config, open_file_limit: u64) -> Limits {
         body_bytes_max: usize::try_from(api.max_body_size.0).unwrap_or(usize::MAX),
         watches_max,
         connections_max,
-        memory_limit_bytes: usize::try_from(config.memory_plan().limit).unwrap_or(usize::MAX),
     }
 }
 

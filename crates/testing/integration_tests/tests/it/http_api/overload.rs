@@ -1,10 +1,10 @@
-//! A server admits only as many bodies as its memory limit can hold.
+//! A server admits only as many bodies and responses as its memory limit can hold.
 
 use futures::future::select_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{Api, start};
+use super::{Api, assert_fails, start};
 
 const BODY_BYTES: usize = 4 << 20;
 const UPLOADS: usize = 16;
@@ -33,6 +33,27 @@ async fn small_server_takes_the_largest_body_but_not_many() {
     let uploads = (0..UPLOADS).map(|_| Box::pin(unfinished_put(api)));
     let (first_response, ..) = select_all(uploads).await;
     assert_eq!(first_response, "HTTP/1.1 429");
+
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn response_that_its_escapes_make_too_large_is_rejected() {
+    let (mut server, api) = start(r#"memory-usage-limit = "512MiB""#).await;
+
+    // JSON writes each of these bytes as `\u0001`.
+    api.put("k", vec![1; BODY_BYTES - 1]).await;
+
+    let gets_of = |count: usize| {
+        let gets = vec![r#"{"get": {"key": "k"}}"#; count];
+        format!(r#"{{"success": [{}]}}"#, gets.join(","))
+    };
+
+    let rejected = api.send("POST /v1/txn", &[], gets_of(4).as_bytes()).await;
+    assert_fails(&rejected, 413, "too_large");
+
+    let served = api.send("POST /v1/txn", &[], gets_of(1).as_bytes()).await;
+    assert_eq!(served.status, 200);
 
     server.stop().await.unwrap();
 }
