@@ -12,6 +12,7 @@ use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
 use pd_client::PdClient;
 use raftkv::RaftEngine;
+use runtime::quota::Quota;
 use runtime::{Instant, JoinHandle, Runtime};
 use storage::CausalTs;
 use txn_types::{KeyRange, TimeStamp};
@@ -20,7 +21,7 @@ use crate::event::Gaps;
 use crate::gap_log::{GapLog, GapStore};
 use crate::gaps::{CatchUp, Recorded, StoreGaps};
 use crate::inbox::Inbox;
-use crate::memory::{Account, Quota};
+use crate::memory::{Account, Accounts};
 use crate::metrics;
 use crate::round::{self, Closed};
 use crate::subscriber::Subscriber;
@@ -39,6 +40,8 @@ pub struct HubParts<E: KvEngine> {
     pub pd: Arc<dyn PdClient>,
     /// Records range deletions and ingests.
     pub gap_store: Arc<dyn GapStore>,
+    /// The quota of all consumers. The hub sets its capacity to [`Limits::memory_bytes`].
+    pub memory: Quota,
     /// Timers and background tasks.
     pub runtime: Runtime,
 }
@@ -61,7 +64,7 @@ struct Consumer {
 struct Shared<E: KvEngine> {
     parts: HubParts<E>,
     limits: Mutex<Limits>,
-    quota: Arc<Quota>,
+    accounts: Arc<Accounts>,
     gaps: Arc<StoreGaps>,
     consumers: Mutex<Vec<Consumer>>,
 }
@@ -86,9 +89,9 @@ impl<E: KvEngine> Hub<E> {
         parts.engine.set_gap_announcer(gaps.clone());
 
         let hub = Hub(Arc::new(Shared {
+            accounts: Accounts::new(parts.memory.clone()),
             parts,
             limits: Mutex::new(limits),
-            quota: Arc::default(),
             gaps,
             consumers: Mutex::default(),
         }));
@@ -99,7 +102,13 @@ impl<E: KvEngine> Hub<E> {
     /// Changes the settings.
     pub fn set_limits(&self, limits: Limits) {
         *self.0.limits.lock() = limits;
-        self.0.quota.set_limit(limits.memory_bytes);
+        self.parts().memory.set_capacity(limits.memory_bytes);
+
+        for consumer in self.0.consumers.lock().iter() {
+            if let Some(account) = consumer.account.upgrade() {
+                account.resize();
+            }
+        }
     }
 
     /// Returns the arguments of [`Hub::new`].
@@ -123,7 +132,7 @@ impl<E: KvEngine> Hub<E> {
         gaps: Gaps,
         linger: Duration,
     ) -> Subscriber<E> {
-        let account = Account::open(&self.0.quota);
+        let account = Account::open(&self.0.accounts);
         let status = Arc::new(Mutex::new(FeedStatus {
             kind,
             name,
@@ -180,7 +189,7 @@ impl<E: KvEngine> Hub<E> {
     /// Returns the memory that all consumers use.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.0.quota.used_bytes()
+        self.parts().memory.used()
     }
 
     pub(crate) fn now(&self) -> Instant {

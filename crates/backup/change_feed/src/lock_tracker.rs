@@ -182,13 +182,16 @@ impl LockTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::memory::Quota;
+    use runtime::quota::Quota;
 
-    fn tracker_within(bytes: usize) -> (LockTracker, Arc<Quota>) {
-        let quota = Arc::new(Quota::default());
-        quota.set_limit(bytes);
-        (LockTracker::new(&Account::open(&quota)), quota)
+    use super::*;
+    use crate::memory::Accounts;
+
+    fn tracker_within(bytes: usize) -> (LockTracker, Quota) {
+        let quota = Quota::root("feeds", bytes);
+        let account = Account::open(&Accounts::new(quota.clone()));
+
+        (LockTracker::new(&account), quota)
     }
 
     fn oldest(tracker: &LockTracker) -> Option<u64> {
@@ -214,7 +217,7 @@ mod tests {
         tracker.untrack(b"b");
         tracker.untrack(b"c");
         assert_eq!(oldest(&tracker), None);
-        assert_eq!(quota.used_bytes(), 0);
+        assert_eq!(quota.used(), 0);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use futures::future::{Either, Fuse, FusedFuture as _, pending, select};
 use futures::{FutureExt as _, StreamExt as _, select_biased};
 use kvproto::logbackuppb::FlushResult;
 use log_format::objects::{ChainId, FlushId};
+use runtime::quota::Reservation;
 use runtime::{Instant, JoinHandle, Shutdown};
 use txn_types::TimeStamp;
 
@@ -56,6 +57,8 @@ pub(crate) enum Failure {
 struct Sealed {
     checkpoints: Checkpoints,
     waiters: Vec<FlushWaiter>,
+    /// The memory of the entries, until the flush has ended.
+    _memory: Reservation,
 }
 
 type Writing = JoinHandle<log_format::Result<()>>;
@@ -78,6 +81,8 @@ struct Recorder<E: KvEngine> {
     regions: Regions<E>,
     keeper: Keeper,
     buffer: Buffer,
+    /// The memory of `buffer`.
+    memory: Reservation,
     /// The last flush that had anything to write.
     last_flush: FlushId,
     /// When the last flush began.
@@ -116,6 +121,7 @@ pub(crate) async fn run<E: KvEngine>(
 
     let mut recorder = Recorder {
         keeper: Keeper::new(&shared),
+        memory: Reservation::empty(&shared.parts.memory),
         regions: Regions::new(shared.parts.hub.clone(), task.clone()),
         shared,
         task,
@@ -182,7 +188,11 @@ impl<E: KvEngine> Recorder<E> {
     }
 
     fn is_full(&self) -> bool {
-        self.buffer.bytes >= self.shared.settings.lock().buffer_bytes
+        let configured_bytes = self.shared.settings.lock().buffer_bytes;
+
+        // The other half is for the buffer that is being flushed.
+        let affordable_bytes = self.shared.parts.memory.capacity() / 2;
+        self.buffer.bytes >= configured_bytes.min(affordable_bytes)
     }
 
     async fn until_changes(&mut self) {
@@ -193,9 +203,10 @@ impl<E: KvEngine> Recorder<E> {
     }
 
     fn take_changes(&mut self) -> Result<(), Failure> {
-        self.regions
-            .step(&mut self.buffer)
-            .map_err(Failure::Compacted)
+        let stepped = self.regions.step(&mut self.buffer);
+        self.memory.force_resize(self.buffer.bytes);
+
+        stepped.map_err(Failure::Compacted)
     }
 
     fn tick(&mut self) {
@@ -234,9 +245,11 @@ impl<E: KvEngine> Recorder<E> {
     fn seal(&mut self) -> (Sealed, Option<Writing>) {
         let global_checkpoint = self.global_checkpoint();
         let buffer = std::mem::take(&mut self.buffer);
+        let no_memory = Reservation::empty(&self.shared.parts.memory);
         let sealed = Sealed {
             checkpoints: self.regions.checkpoints(global_checkpoint),
             waiters: std::mem::take(&mut self.waiters),
+            _memory: std::mem::replace(&mut self.memory, no_memory),
         };
 
         self.sealed_at = self.now();

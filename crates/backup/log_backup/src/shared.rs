@@ -11,6 +11,7 @@ use futures::channel::{mpsc, oneshot};
 use kvproto::logbackuppb::{FlushEvent, FlushResult};
 use parking_lot::Mutex;
 use pd_client::RpcClient;
+use runtime::quota::Quota;
 use runtime::{Runtime, Shutdown};
 use security::Gate;
 use txn_types::TimeStamp;
@@ -29,6 +30,8 @@ pub struct LogBackupParts<E: KvEngine> {
     pub policy: Policy,
     /// Whether the store pauses a task whose log would not be encrypted.
     pub needs_key: bool,
+    /// The quota for the buffer that fills and the one that is being flushed.
+    pub memory: Quota,
     /// Stops the recording and the streams.
     pub shutdown: Shutdown,
     /// Ends the stream of a caller that loses its role.

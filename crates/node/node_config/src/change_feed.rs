@@ -81,7 +81,8 @@ pub struct LogBackupConfig {
     /// Longest interval between two flushes to the storage, which is about the age of the latest
     /// restorable point. Each flush with data writes three objects.
     pub max_flush_interval: ReadableDuration,
-    /// A flush begins earlier when the changes have this size. The store buffers up to twice this.
+    /// A flush begins earlier when the changes have this size. The store buffers up to twice this,
+    /// and at most an eighth of `memory-usage-limit`.
     pub file_size_limit: ReadableSize,
     /// Shortest interval between two digests of a region, with which `tikv-ctl` checks its log. A
     /// store spends at most 5 % of one thread on them. 0 turns them off.

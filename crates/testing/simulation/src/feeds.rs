@@ -17,6 +17,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use parking_lot::Mutex;
 use pd_client::PdClient;
+use runtime::quota::Quota;
 use runtime::{Runtime, Shutdown};
 use txn_types::KeyRange;
 
@@ -57,6 +58,7 @@ impl StoreFeeds {
             causal_ts: None,
             pd,
             gap_store: Arc::new(SimulatedGapStore(Arc::downgrade(cluster))),
+            memory: Quota::root("feeds", 0),
             runtime: runtime.clone(),
         };
         let limits = Limits {

@@ -7,7 +7,8 @@
 //! ├── links             Raft messages that are being received
 //! └── http-and-feeds
 //!     ├── http-api
-//!     └── feeds
+//!     ├── feeds
+//!     └── log-backup    the buffers of its flushes
 //! ```
 //!
 //! Only `requests` has a budget in the [`MemoryPlan`]. The other quotas are nearly empty on most
@@ -30,6 +31,8 @@ const CACHE_STEP: u64 = 4 * MIB;
 const PD_MIN: u64 = 48 * MIB;
 /// The largest request body with its decoded form and its response.
 const HTTP_API_MIN: u64 = 80 * MIB;
+/// A body counts four times, and a quarter of the quota must hold it with room for its response.
+const HTTP_API_BODIES_MIN: u64 = 20;
 /// More than the entries that one other store may have in flight.
 const LINKS_MIN: u64 = 64 * MIB;
 /// What PD, the HTTP API and feeds together leave to links: two of the largest Raft entries.
@@ -46,8 +49,10 @@ pub struct MemoryQuotas {
     pub pd: Quota,
     /// The HTTP API.
     pub http_api: Quota,
-    /// Change feeds and log backup.
+    /// The queues of change feeds and of log backup.
     pub feeds: Quota,
+    /// The entries that log backup has not flushed yet.
+    pub log_backup: Quota,
     /// The links from other stores.
     pub links: Quota,
 }
@@ -57,8 +62,15 @@ impl MemoryQuotas {
     pub fn new(config: &Config) -> MemoryQuotas {
         let plan = config.memory_plan();
         let pd = (plan.limit / 32).max(PD_MIN);
-        let links = (plan.limit / 32).max(LINKS_MIN);
-        let http_api = (plan.limit / 8).max(HTTP_API_MIN);
+        let two_writes = config.storage.storage.max_write_size.0.saturating_mul(2);
+        let links = (plan.limit / 32).max(LINKS_MIN).max(two_writes);
+        let largest_bodies = config
+            .api
+            .max_body_size
+            .0
+            .saturating_mul(HTTP_API_BODIES_MIN);
+        let http_api = (plan.limit / 8).max(HTTP_API_MIN).max(largest_bodies);
+        let log_backup = plan.limit / 8;
         let feeds = config.effective_cdc().sink_memory_quota.0;
 
         // Slow watchers and HTTP clients must not take the memory that the cluster itself needs.
@@ -75,6 +87,7 @@ impl MemoryQuotas {
             links: root.child("links", to_usize(links)),
             http_api: http_and_feeds.child("http-api", to_usize(http_api)),
             feeds: http_and_feeds.child("feeds", to_usize(feeds)),
+            log_backup: http_and_feeds.child("log-backup", to_usize(log_backup)),
             root,
         }
     }

@@ -39,6 +39,7 @@ pub(super) fn start(
             file: node.cluster_file.clone(),
             runtime: node.runtime.clone(),
         }),
+        memory: node.memory.feeds.clone(),
         runtime: node.runtime.clone(),
     };
     let hub = Hub::new(parts, limits(&store.config.effective_cdc()));

@@ -28,6 +28,7 @@ pub(super) fn start(
         pd: store.pd.clone(),
         policy: context.storage_policy(),
         needs_key: store.config.security.encryption.backups_need_key(),
+        memory: node.memory.log_backup.clone(),
         shutdown: node.tasks_stop(),
         gate: Gate::of(&node.security),
     };
