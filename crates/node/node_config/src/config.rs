@@ -456,6 +456,7 @@ impl Config {
         raftstore.snap_generator_pool_size = pools.snapshot_workers;
         let server = &mut config.server;
         server.grpc_memory_pool_quota = ReadableSize(plan.grpc);
+        server.max_grpc_recv_msg_len = ReadableSize(plan.grpc_message);
         server.grpc_concurrency = self.server.grpc_threads();
         server.advertise_addr = self.server.advertised().to_owned();
         server.advertise_peer_addr = self.server.advertised_peer().to_owned();

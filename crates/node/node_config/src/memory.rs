@@ -11,9 +11,9 @@
 //! cache: see [`MemoryQuotas`].
 //!
 //! One budget has no key: incoming requests. A message cannot be rejected before gRPC has received
-//! all of it, and gRPC's own quota cancels unrelated streams. The backlog of requests that cannot
-//! start at once is bounded by the quota for requests in flight; the bytes that gRPC is receiving
-//! at any moment are not bounded.
+//! all of it, even if it is above the size limit. Only gRPC's own quota stops a message of
+//! gigabytes, and it may cancel unrelated streams to do so. So that quota is twice the largest
+//! message, and only a burst that would endanger the process reaches it.
 
 mod quotas;
 
@@ -53,8 +53,8 @@ const _: () = assert!(
     "the incoming budget must cover a backlog as large as the request quota, plus messages in transit"
 );
 
-/// The gRPC quota that means no limit; gRPC uses signed integers.
-const UNLIMITED: u64 = i64::MAX as u64;
+/// One gRPC message may have the limit divided by this. Decoding it takes two copies.
+const GRPC_MESSAGE_DIVISOR: u64 = 8;
 
 /// More memtable memory only makes a restart slower.
 const MEMTABLES_MAX: u64 = 1 << 30;
@@ -79,6 +79,8 @@ pub struct MemoryPlan {
     pub write_buffers: u64,
     /// `server.grpc-memory-pool-quota`; does not count towards the limit.
     pub grpc: u64,
+    /// `server.max-grpc-recv-msg-len`, capped by its share of the limit.
+    pub grpc_message: u64,
     /// Reserved for requests that have been received but not started.
     pub incoming: u64,
     /// `storage.memory-quota`.
@@ -118,6 +120,11 @@ impl MemoryPlan {
         let shortfall = replication.saturating_sub(part(RAFT_BACKLOG + ENTRY_CACHE));
         let block_cache = part(BLOCK_CACHE).saturating_sub(shortfall);
 
+        // However small the limit, a message can carry the largest write with its framing.
+        let two_writes = storage.max_write_size.0.saturating_mul(2);
+        let affordable_message = (limit / GRPC_MESSAGE_DIVISOR).max(two_writes);
+        let grpc = affordable_message.saturating_mul(2);
+
         MemoryPlan {
             limit,
             replication,
@@ -126,7 +133,12 @@ impl MemoryPlan {
                 config.rocksdb.engine.write_buffer_limit,
                 part(MEMTABLES).min(MEMTABLES_MAX),
             ),
-            grpc: set_or(config.server.grpc_memory_pool_quota, UNLIMITED),
+            grpc: set_or(config.server.grpc_memory_pool_quota, grpc),
+            grpc_message: config
+                .server
+                .max_grpc_recv_msg_len
+                .0
+                .min(affordable_message),
             incoming: part(INCOMING),
             requests,
             pending_writes: set_or(
@@ -186,7 +198,8 @@ pub(crate) fn table() -> String {
          `memory-usage-limit` determines the memory budget of each component that has no explicit \
          value. {} is reserved for the process itself and the rest is divided. Clients that send more than \
          the store can hold get a `ServerIsBusy` error. gRPC always receives a message in full, however, \
-         so many clients with large writes can briefly push the process above the limit.\n\n\
+         so many clients with large writes can briefly push the process above the limit, by up to \
+         `server.grpc-memory-pool-quota`.\n\n\
          | limit | `storage.block-cache.capacity` | `rocksdb.write-buffer-limit` | \
          incoming messages | `storage.memory-quota` | of which \
          `storage.scheduler-pending-write-threshold` | `pessimistic-txn.in-memory-instance-size-limit` | \
@@ -287,6 +300,18 @@ mod tests {
         assert_eq!(config.storage().max_read_bytes(), (70 * 7) << 17);
         config.storage.storage.max_read_size = ReadableSize::mb(10);
         assert_eq!(config.storage().max_read_bytes(), 10 << 20);
+    }
+
+    #[test]
+    fn grpc_receives_no_message_that_the_limit_cannot_hold() {
+        let small = limited(512).memory_plan();
+        assert_eq!((small.grpc_message, small.grpc), (64 << 20, 128 << 20));
+
+        let large = limited(64 << 10);
+        assert_eq!(
+            large.memory_plan().grpc_message,
+            large.server.max_grpc_recv_msg_len.0
+        );
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Registers the key-value service with gRPC, and sets the limits of a port.
 //!
 //! gRPC enforces size and memory limits by cancelling a stream or closing a connection, which also
-//! fails all other requests in flight on it. Those limits therefore default to their maximum, and
-//! backpressure uses responses instead: `storage.max-write-size` rejects a single request, and
-//! `storage.memory-quota` makes clients retry later.
+//! fails all other requests in flight on it. Those limits are therefore only the last defence of
+//! the process, and backpressure uses responses instead: `storage.max-write-size` rejects a single
+//! request, and `storage.memory-quota` makes clients retry later.
 
 use std::sync::Arc;
 

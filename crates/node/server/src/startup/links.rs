@@ -25,12 +25,13 @@ pub(super) fn listen(
         offered_port(server, status_port)
     };
 
+    let message_bytes_max = store.config.memory_plan().grpc_message;
     let listener = LinkListener::new(ListenerOptions {
         identity: service_identity(store),
         port: port.map_err(str::to_owned),
         inbox: Arc::new(store.regions.inbox()),
-        message_bytes_max: usize::try_from(server.max_grpc_recv_msg_len.0).unwrap_or(usize::MAX),
-        memory_quota: store.config.memory_plan().grpc,
+        message_bytes_max: usize::try_from(message_bytes_max).unwrap_or(usize::MAX),
+        memory: store.node.memory.links.clone(),
         runtime: store.node.runtime.clone(),
         shutdown: store.node.shutdown.signal(ShutdownPhase::CloseGrpcPorts),
     });

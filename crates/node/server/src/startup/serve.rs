@@ -105,12 +105,16 @@ fn serve_format<'a, F: KvFormat>(
     let peer_port =
         |peer: &PeerPort| port(peer.reserved.addr(), &peer.threads, Services::default());
 
+    let memory_plan = store.config.memory_plan();
+    let mut config = store.config.server.clone();
+    config.max_grpc_recv_msg_len.0 = memory_plan.grpc_message;
+
     let options = ServerOptions {
         service: service_parts(startup, &store, ports, slow_log)?,
         client_port: port(ports.client.addr(), &startup.threads, services),
         peer_port: ports.peer.as_ref().map(peer_port),
-        config: store.config.server.clone(),
-        memory_quota: store.config.memory_plan().grpc,
+        config,
+        memory_quota: memory_plan.grpc,
         security: node.security.clone(),
         runtime: node.runtime.clone(),
     };

@@ -1,11 +1,11 @@
 //! Offers and accepts links, and passes their frames to the inbox.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, Service, ServiceBuilder, UnarySink};
+use runtime::quota::{Quota, Reservation};
 use runtime::{Runtime, Shutdown};
 use security::{Caller, IncomingLink};
 use tokio::sync::Semaphore;
@@ -33,7 +33,7 @@ pub struct ListenerOptions {
     /// The size of the largest message.
     pub message_bytes_max: usize,
     /// Bounds the large, incomplete frames of all links together.
-    pub memory_quota: u64,
+    pub memory: Quota,
     /// Clock, timers and threads.
     pub runtime: Runtime,
     /// Closes all links.
@@ -49,8 +49,6 @@ pub struct LinkListener {
     receiver: RaftReceiver,
     threads: LinkThreads,
     handshakes: Arc<Semaphore>,
-    /// The part of the memory quota that is in use.
-    buffered_bytes: Arc<AtomicU64>,
 }
 
 impl LinkListener {
@@ -72,7 +70,6 @@ impl LinkListener {
                 &options.shutdown,
             ),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            buffered_bytes: Arc::default(),
             options,
         })
     }
@@ -115,7 +112,7 @@ impl LinkListener {
         let handshake = self.handshake(incoming);
         let timer = self.options.runtime.timer.clone();
         let listener = Arc::downgrade(self);
-        let buffered_bytes = self.buffered_bytes.clone();
+        let memory = self.options.memory.clone();
 
         self.threads.spawn(async move {
             let accepted = timer.timeout(HANDSHAKE_MAX, handshake).await;
@@ -123,7 +120,7 @@ impl LinkListener {
 
             match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok((reader, caller)) => {
-                    let usage = Usage::new(buffered_bytes);
+                    let usage = Usage::new(&memory);
                     let serving = async {
                         unless_revoked(caller, serve(listener, reader, usage, &peer)).await;
                     };
@@ -199,7 +196,7 @@ async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: 
             return;
         }
 
-        if !usage.fits(reader.pending_bytes(), listener.options.memory_quota) {
+        if !usage.fits(reader.pending_bytes()) {
             return metrics::raft_rejected("memory");
         }
 
@@ -213,40 +210,33 @@ async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: 
 
 /// Counts one link, and its part of the memory quota.
 struct Usage {
-    total_bytes: Arc<AtomicU64>,
-    own_bytes: u64,
+    memory: Reservation,
 }
 
 impl Usage {
-    fn new(total_bytes: Arc<AtomicU64>) -> Usage {
+    fn new(quota: &Quota) -> Usage {
         metrics::LINKS.inc();
 
         Usage {
-            total_bytes,
-            own_bytes: 0,
+            memory: Reservation::empty(quota),
         }
     }
 
     /// Charges an incomplete frame. A small one is free, so it passes under any pressure.
-    fn fits(&mut self, pending_bytes: usize, quota: u64) -> bool {
-        let bytes = pending_bytes.saturating_sub(BUFFER_BYTES_MAX) as u64;
-        if bytes == self.own_bytes {
+    fn fits(&mut self, pending_bytes: usize) -> bool {
+        let bytes = pending_bytes.saturating_sub(BUFFER_BYTES_MAX);
+        let held_bytes = self.memory.bytes();
+
+        if bytes <= held_bytes {
+            self.memory.shrink(held_bytes - bytes);
             return true;
         }
-
-        self.total_bytes
-            .fetch_sub(self.own_bytes, Ordering::Relaxed);
-        let others = self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.own_bytes = bytes;
-
-        bytes == 0 || others + bytes <= quota
+        self.memory.grow(bytes - held_bytes).is_ok()
     }
 }
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        self.total_bytes
-            .fetch_sub(self.own_bytes, Ordering::Relaxed);
         metrics::LINKS.dec();
     }
 }

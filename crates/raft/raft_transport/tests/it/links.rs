@@ -18,6 +18,7 @@ use raft_transport::{
     Addresses, Carrier, Frame, InboxFull, LinkListener, ListenerOptions, NoAddress, RaftClient,
     RaftInbox, RaftReports, SnapshotEnd, fallbacks, liveness_service,
 };
+use runtime::quota::Quota;
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Gate;
 use security::IncomingLink;
@@ -141,7 +142,7 @@ impl Pair {
                 port: Ok(link_port),
                 inbox: inbox(Path::Link),
                 message_bytes_max: MESSAGE_BYTES_MAX,
-                memory_quota: MEMORY_QUOTA as u64,
+                memory: Quota::root("links", MEMORY_QUOTA),
                 runtime: runtime.clone(),
                 shutdown: shutdown.clone(),
             });
