@@ -17,6 +17,10 @@
 //! The state may therefore be one group ahead of the disk. A reader whose result must survive a
 //! crash uses [`Cluster::read_durable`], which waits for the group that it observed.
 //!
+//! The writer applies a large deletion of clients' etcd keys in steps, and lets readers in between
+//! them: a gRPC thread that waits for the lock serves no timestamps. [`Cluster::read`] may
+//! therefore see a part of such a deletion, but [`Cluster::read_durable`] never does.
+//!
 //! If there are many regions, the writer loads them in pages between its groups, so that a new PD
 //! leader serves timestamps at once. Readers of regions wait for [`Cluster::regions_loaded`].
 //!
@@ -29,9 +33,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use pd_etcd::meta_store::{GROUP_BYTES_MAX, MetaBatch, MetaStore};
-use pd_etcd::{Error, EtcdLimits, FatalHandler, Result};
+use pd_etcd::{Error, EtcdChange, EtcdLimits, FatalHandler, KeyWrite, Result};
 use runtime::{ByteQueue, Clock, JoinHandle, PushError, Runtime, Shutdown, Timer};
 use tokio::sync::watch;
 
@@ -50,6 +54,11 @@ const GROUP_JOBS_MAX: usize = 1024;
 const REGIONS_AT_START: usize = 16_384;
 /// The pause between two pages of regions, in which readers get the lock.
 const PAGE_PAUSE: Duration = Duration::from_millis(1);
+
+/// The number of etcd keys that the writer deletes before it lets readers in.
+const DELETIONS_PER_STEP: usize = 1024;
+/// The prefix of PD's own documents in the etcd store.
+const DOCUMENTS_PREFIX: &[u8] = b"/pd/";
 
 type Job = Box<dyn FnOnce(&mut Writer, &mut Group) + Send>;
 
@@ -70,6 +79,8 @@ struct Shared {
     state: PdState,
     /// The number of the last group that applied a change that must be synced.
     applied: u64,
+    /// Whether group `applied` is between two steps of a deletion.
+    is_deleting: bool,
 }
 
 /// How long a write waits before it is tried again on a full disk.
@@ -124,7 +135,11 @@ impl Cluster {
         let (has_all_regions, loaded) = watch::channel(state.has_all_regions());
         state.etcd_mut().set_limits(etcd_limits);
         state.etcd_mut().begin(runtime.clock.now());
-        let shared = Arc::new(RwLock::new(Shared { state, applied: 0 }));
+        let shared = Arc::new(RwLock::new(Shared {
+            state,
+            applied: 0,
+            is_deleting: false,
+        }));
         let jobs = ByteQueue::new(QUEUE_BYTES_MAX);
         let read = Arc::clone(&store);
         let (durable, seen) = watch::channel(0);
@@ -205,17 +220,30 @@ impl Cluster {
     /// Reads the state, then waits until the observed state is on disk and no other PD leader can
     /// have changed it meanwhile.
     pub async fn read_durable<R>(&self, look: impl FnOnce(&PdState) -> Result<R>) -> Result<R> {
-        let (outcome, applied) = {
-            let shared = self.shared.read();
-            (look(&shared.state), shared.applied)
+        let (outcome, applied) = loop {
+            let deleting_group = {
+                let shared = self.shared.read();
+                if !shared.is_deleting {
+                    break (look(&shared.state), shared.applied);
+                }
+                shared.applied
+            };
+
+            self.wait_until_durable(deleting_group).await?;
         };
-        let mut durable = self.durable.clone();
-        let reached = durable.wait_for(|number| *number >= applied).await;
-        reached.map_err(|_| Error::Stopped)?;
+
+        self.wait_until_durable(applied).await?;
         if !self.store.is_sole() {
             self.store.confirm_sole().await?;
         }
         outcome
+    }
+
+    async fn wait_until_durable(&self, group: u64) -> Result<()> {
+        let mut durable = self.durable.clone();
+        let reached = durable.wait_for(|number| *number >= group).await;
+
+        reached.map(drop).map_err(|_| Error::Stopped)
     }
 
     /// Waits until a group that `seen` has not observed is on disk. Fails once the writer has
@@ -372,9 +400,17 @@ impl Writer {
         if writes.durability == Durability::Promised {
             shared.applied = group.number;
         }
-        for change in changes {
+
+        shared.is_deleting = changes.iter().all(deletes_client_key);
+        for (index, change) in changes.into_iter().enumerate() {
+            if shared.is_deleting && index > 0 && index.is_multiple_of(DELETIONS_PER_STEP) {
+                RwLockWriteGuard::bump(&mut shared);
+            }
+
             shared.state.apply(change);
         }
+        shared.is_deleting = false;
+
         Ok(reply)
     }
 
@@ -403,6 +439,18 @@ impl Writer {
             self.durable.send_replace(number);
         }
         Ok(())
+    }
+}
+
+/// Returns whether a change may be part of a deletion in steps. PD's documents may not: the
+/// scheduler caches them by revision, and would keep what it has read between two steps.
+fn deletes_client_key(change: &Change) -> bool {
+    match change {
+        Change::Etcd(EtcdChange::Write(_, KeyWrite::Delete(key))) => {
+            !key.starts_with(DOCUMENTS_PREFIX)
+        }
+        Change::Etcd(EtcdChange::LeaseRevoke(_)) => true,
+        _ => false,
     }
 }
 

@@ -156,11 +156,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut groups = shared.cluster.groups();
 
     loop {
-        // The state may be ahead of the disk, but a woken watcher waits for the disk itself.
-        let watchers = &shared.idle_watchers;
-        shared
-            .cluster
-            .read(|state| watchers.wake_matching(state.etcd()));
+        // Only a durable read sees whole revisions. It fails when PD stops, which ends the loop.
+        let wake = |etcd: &EtcdState| {
+            shared.idle_watchers.wake_matching(etcd);
+            Ok(())
+        };
+        let _ = shared.read_etcd(wake).await;
 
         let next_group = tokio::select! {
             biased;

@@ -196,3 +196,21 @@ fn regions_beyond_one_change_are_written_in_several_batches() {
     assert_eq!(world.writes(), (1, 5));
     assert_eq!(world.on_disk().regions().len(), 5);
 }
+
+#[test]
+fn durable_read_does_not_look_between_the_steps_of_a_deletion() {
+    let world = World::new();
+    let cluster = &world.cluster;
+
+    // This is the state in which the writer lets readers in during its first group.
+    cluster.shared.write().applied = 1;
+    cluster.shared.write().is_deleting = true;
+
+    let mut reading = Box::pin(cluster.read_durable(|state| Ok(state.etcd().revision())));
+    assert!(reading.as_mut().now_or_never().is_none());
+
+    let putting = world.change_etcd(|etcd| plan_put(etcd, key(0, 16), NO_LEASE));
+    world.stepper.block_on(putting).unwrap();
+
+    assert_eq!(world.stepper.block_on(reading), Ok(2));
+}
