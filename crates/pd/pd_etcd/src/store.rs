@@ -383,7 +383,13 @@ impl EtcdState {
         }
         self.leases.attach(&key, version.lease);
         let leaves_history = version.value.is_none() || !versions.is_empty();
+
+        // Most keys have one version, and a `Vec` would begin with room for four.
+        if versions.is_empty() {
+            versions.reserve_exact(1);
+        }
         versions.push(version);
+
         self.revision = self.revision.max(position.revision);
         // A version before the compaction is readable, but has no log entry.
         if position.revision >= self.compacted {
@@ -411,6 +417,9 @@ impl EtcdState {
             }
             if versions.is_empty() {
                 self.keys.remove(&key);
+            } else if versions.len() <= versions.capacity() / 4 {
+                // The limits count versions, so a key must not keep the room of dropped ones.
+                versions.shrink_to_fit();
             }
         }
         while self
