@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::checks::{Empty, address, check_advertised, duration_within};
 use super::{Config, Problem};
 
+/// The live data of the etcd store may take `memory-usage-limit` divided by this.
+const ETCD_LIVE_DIVISOR: u64 = 4;
+/// The same for its history.
+const ETCD_HISTORY_DIVISOR: u64 = 8;
+
 /// `[pd]`
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
@@ -99,11 +104,12 @@ pub struct EmbeddedEtcdConfig {
     /// Maximum total size of the live keys and values in the etcd store, all of which are held in
     /// memory, from 1 MiB to 8 GiB. A put beyond it is rejected with
     /// `etcdserver: mvcc: database space exceeded`. Raise it for an application that stores its
-    /// data there.
+    /// data there. At most a quarter of `memory-usage-limit` takes effect.
     pub quota_backend_bytes: ReadableSize,
     /// Maximum size of the overwritten and deleted values in the etcd store, from 1 MiB to 8 GiB.
     /// Beyond it the oldest are compacted, and a watch from an earlier revision is notified of the
-    /// compaction. Raise it for watchers that stay disconnected for long.
+    /// compaction. Raise it for watchers that stay disconnected for long. At most an eighth of
+    /// `memory-usage-limit` takes effect.
     pub history_bytes: ReadableSize,
     /// Maximum number of etcd revisions to keep, from 1,000 to 10,000,000. Beyond it the oldest are
     /// compacted.
@@ -135,7 +141,7 @@ impl Default for EmbeddedEtcdConfig {
 
 impl EmbeddedEtcdConfig {
     /// Converts these settings to the limits that `pd` uses.
-    pub fn limits(&self) -> pd_etcd::EtcdLimits {
+    fn limits(&self) -> pd_etcd::EtcdLimits {
         let bytes = |size: ReadableSize| usize::try_from(size.0).unwrap_or(usize::MAX);
         pd_etcd::EtcdLimits {
             live_bytes_max: bytes(self.quota_backend_bytes),
@@ -172,6 +178,18 @@ impl EmbeddedEtcdConfig {
 }
 
 impl Config {
+    /// Returns the limits of the embedded PD's etcd store, which is held in memory. Larger data
+    /// still opens, and can be read and deleted.
+    pub fn etcd_limits(&self) -> pd_etcd::EtcdLimits {
+        let memory_limit = self.memory_plan().limit;
+        let share = |divisor: u64| usize::try_from(memory_limit / divisor).unwrap_or(usize::MAX);
+
+        let mut limits = self.pd.embedded.etcd.limits();
+        limits.live_bytes_max = limits.live_bytes_max.min(share(ETCD_LIVE_DIVISOR));
+        limits.history_bytes_max = limits.history_bytes_max.min(share(ETCD_HISTORY_DIVISOR));
+        limits
+    }
+
     /// Returns the settings with which the embedded PD founds a cluster.
     pub fn initial_pd_settings(&self) -> pd_scheduler::FileSettings {
         self.pd_settings(&mut Vec::new(), &mut Vec::new())
@@ -280,6 +298,21 @@ impl PdConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn etcd_store_gets_at_most_its_share_of_the_memory_limit() {
+        let mut config = Config::default();
+        config.memory_usage_limit = ReadableSize::mb(256);
+        assert_eq!(config.etcd_limits(), pd_etcd::EtcdLimits::default());
+
+        config.memory_usage_limit = ReadableSize::mb(512);
+        config.pd.embedded.etcd.quota_backend_bytes = ReadableSize::mb(1024);
+        config.pd.embedded.etcd.history_bytes = ReadableSize::mb(1024);
+
+        let limits = config.etcd_limits();
+        assert_eq!(limits.live_bytes_max, 128 << 20);
+        assert_eq!(limits.history_bytes_max, 64 << 20);
+    }
 
     #[test]
     fn every_limit_of_etcd_has_its_bounds() {

@@ -54,7 +54,7 @@ impl EmbeddedPd<'_> {
             gc_reclaim: embedded.gc_reclaim,
             separate_keyspaces: embedded.separate_keyspaces,
             memory: node.memory.pd.clone(),
-            etcd: embedded.etcd.limits(),
+            etcd: self.startup.config.etcd_limits(),
             security: node.security.clone(),
             on_fatal: self.startup.on_fatal.clone(),
             ..pd::PdConfig::default()
@@ -89,7 +89,7 @@ impl EmbeddedPd<'_> {
             .subscribe_prefix("pd.embedded.", move |config| {
                 let embedded = &config.pd.embedded;
                 online.set_gc(embedded.gc_life_time.0, embedded.gc_run_interval.0);
-                online.set_etcd_limits(embedded.etcd.limits());
+                online.set_etcd_limits(config.etcd_limits());
             });
         Ok(server)
     }
