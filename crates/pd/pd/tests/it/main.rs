@@ -15,6 +15,7 @@ mod etcd;
 mod http;
 mod keyspace_ids;
 mod many_regions;
+mod memory;
 mod port;
 mod rpc;
 mod scheduling;
