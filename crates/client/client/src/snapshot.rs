@@ -125,9 +125,9 @@ impl Snapshot {
                 request.set_need_commit_ts(true);
                 request.set_version(self.ts.into_inner());
 
-                // Under snapshot isolation, a read at the maximum timestamp passes a primary lock,
-                // although its transaction may commit below a write that the caller has seen. At
-                // this level, the store reports every lock that changes the key as a conflict.
+                // Under snapshot isolation, a read at the maximum timestamp may pass a primary
+                // lock, although its transaction may commit below a write that the caller has seen.
+                // At this level, the store reports every lock that changes the key as a conflict.
                 if self.ts.is_max() {
                     let level = IsolationLevel::RCCheckTS;
                     request.mut_context().set_isolation_level(level);

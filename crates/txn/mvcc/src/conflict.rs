@@ -76,10 +76,16 @@ fn check_snapshot(
     {
         return Ok(());
     }
+
+    // A lock without `min_commit_ts` lets no reader pass. Its transaction may have validated its
+    // reads at a commit timestamp, and then precedes writes that this reader has already seen.
+    let is_pushable = !lock.min_commit_ts.is_zero();
+
     // A read of the latest version may return what is committed so far if the transaction can still
     // commit later. Only the primary lock shows that, and not for async commit, where the locks
     // alone commit the transaction. On a replica the transaction may have committed meanwhile.
     if ts.is_max()
+        && is_pushable
         && replica_read == ReplicaRead::No
         && !lock.use_async_commit
         && key.is_encoded_from(&lock.primary)

@@ -13,8 +13,8 @@
 //! version. So a transaction that writes all keys that it reads keeps 1PC and async commit.
 //!
 //! Readers cannot push the locks of step 1, or each of them would force another validation. They
-//! wait. Two validations could then wait for each other, so one that meets the lock of a younger
-//! transaction gives way, as a prewrite does.
+//! wait, also those at the maximum timestamp. Two validations could then wait for each other, so
+//! one that meets the lock of a younger transaction gives way, as a prewrite does.
 
 use std::collections::BTreeMap;
 

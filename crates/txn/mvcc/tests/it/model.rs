@@ -135,6 +135,7 @@ impl KeyHistory {
             Level::RcCheckTs => Outcome::ConflictWithLock(ts),
             Level::Si => {
                 let latest_on_primary = read.ts == u64::MAX
+                    && !lock.min_commit_ts.is_zero()
                     && !read.replica
                     && lock.primary == self.raw
                     && !lock.use_async_commit;

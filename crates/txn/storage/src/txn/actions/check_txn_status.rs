@@ -175,12 +175,18 @@ fn push_min_commit_ts(
     query: &StatusQuery,
 ) -> TxnStatus {
     let caller = query.caller_start_ts;
-    if !lock.min_commit_ts.is_zero() && !caller.is_max() && caller >= lock.min_commit_ts {
+
+    // A lock without `min_commit_ts` makes every reader wait, also one of the latest version.
+    let is_pushable = !lock.min_commit_ts.is_zero();
+
+    if is_pushable && !caller.is_max() && caller >= lock.min_commit_ts {
         lock.min_commit_ts = caller.next().max(query.current_ts);
         txn.put_lock(key.clone(), &lock);
     }
-    let min_commit_ts_pushed =
-        caller.is_max() || (!caller.is_zero() && lock.min_commit_ts > caller);
+
+    let commits_above_caller = !caller.is_zero() && lock.min_commit_ts > caller;
+    let min_commit_ts_pushed = is_pushable && (caller.is_max() || commits_above_caller);
+
     TxnStatus::Uncommitted {
         lock: Box::new(lock),
         min_commit_ts_pushed,
