@@ -2,7 +2,8 @@
 //!
 //! An ingest checks no conflicts, so the job orders itself among the clients by its timestamps:
 //!
-//! 1. It takes the timestamps of its first load before it checks that the range is empty.
+//! 1. It takes the timestamps of its first load before it checks that the range is empty. No
+//!    transaction commits at one of them ([`TimeStamp::for_ingest`]).
 //! 2. That check finds every earlier write. Any later one gets a higher timestamp, and so stays
 //!    visible above the ingested versions.
 //! 3. The final comparison then reports a difference.
@@ -35,7 +36,7 @@ impl Session<'_> {
         let mut until = self.timestamp()?;
 
         // The newest interval comes first. Its scan raises `max_ts` above the next load, so that no
-        // async commit can get one of that load's timestamps.
+        // later async commit gets a timestamp below that load.
         for since in own_timestamps.iter().rev().copied() {
             if since < until {
                 let changes = self.read_changes(keys, ranges, since, until, renew)?;

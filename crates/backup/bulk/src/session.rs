@@ -166,6 +166,21 @@ impl<'a> Session<'a> {
         self.retry(|| self.wait(self.pd().get_tso(1)))
     }
 
+    /// Returns `count` ascending timestamps for ingests. No transaction commits at any of them, and
+    /// they are below all writes that begin afterwards, raw ones too.
+    pub(crate) fn ingest_timestamps(&self, count: usize) -> Result<Vec<TimeStamp>> {
+        let allocate_batch = || self.wait(self.pd().get_tso(TimeStamp::INGEST_BATCH_SIZE));
+
+        let mut timestamps = Vec::with_capacity(count);
+        for _ in 0..count {
+            timestamps.push(TimeStamp::for_ingest(self.retry(allocate_batch)?));
+        }
+
+        // A raw write may get a timestamp that its store has cached.
+        self.sleep(RAW_TS_AGE_MAX);
+        Ok(timestamps)
+    }
+
     /// Returns a timestamp below all writes that begin afterwards, raw ones too.
     pub(crate) fn position(&self) -> Result<TimeStamp> {
         let ts = self.timestamp()?;

@@ -7,6 +7,19 @@ use std::sync::Arc;
 /// Number of bits of the logical part.
 const LOGICAL_BITS: u32 = 18;
 
+/// One in this many consecutive timestamps is reserved for ingests. Stores and tools of all
+/// releases must agree on this value and on [`INGEST_REMAINDER`].
+const INGEST_PERIOD: u64 = 8192;
+
+/// The remainder of a reserved timestamp. It is high, so that the logical counter of most clusters
+/// never reaches it.
+const INGEST_REMAINDER: u64 = 8000;
+
+/// A batch has at least this many unused timestamps below its reserved one. That protects an ingest
+/// on stores that know of no reservation, such as TiKV's: their commit timestamps climb through the
+/// gap only by one for each transaction that began before the batch was allocated.
+const INGEST_GAP: u64 = 1024;
+
 /// A TSO timestamp: physical time in milliseconds, followed by an 18-bit logical counter.
 ///
 /// Used as the start and commit timestamps of transactions and as the versions of keys.
@@ -14,6 +27,9 @@ const LOGICAL_BITS: u32 = 18;
 pub struct TimeStamp(u64);
 
 impl TimeStamp {
+    /// The number of timestamps to allocate for [`TimeStamp::for_ingest`].
+    pub const INGEST_BATCH_SIZE: u32 = (INGEST_PERIOD + INGEST_GAP) as u32;
+
     /// Wraps the `u64` representation.
     #[must_use]
     pub const fn new(ts: u64) -> Self {
@@ -72,6 +88,25 @@ impl TimeStamp {
     #[must_use]
     pub const fn is_max(self) -> bool {
         self.0 == u64::MAX
+    }
+
+    /// Returns a timestamp at which no transaction commits, given the last of a batch of
+    /// [`TimeStamp::INGEST_BATCH_SIZE`] timestamps from PD.
+    ///
+    /// An ingest replaces a write record that has its timestamp. A single timestamp from PD does
+    /// not prevent that: async commit and 1PC add one to a timestamp in use, which often gives the
+    /// next one that PD allocates. So stores commit in two phases if that sum is reserved.
+    #[must_use]
+    pub const fn for_ingest(last_of_batch: TimeStamp) -> Self {
+        let distance = last_of_batch.0.wrapping_sub(INGEST_REMAINDER) % INGEST_PERIOD;
+
+        Self(last_of_batch.0.saturating_sub(distance))
+    }
+
+    /// Returns whether [`TimeStamp::for_ingest`] can return this timestamp.
+    #[must_use]
+    pub const fn is_reserved_for_ingest(self) -> bool {
+        self.0 % INGEST_PERIOD == INGEST_REMAINDER
     }
 
     /// Returns the `u64` representation.
@@ -159,6 +194,21 @@ mod tests {
         let ts = TimeStamp::compose(1568700549751, 108);
         assert_eq!(ts.into_inner(), 411225436913926252);
         assert_eq!((ts.physical(), ts.logical()), (1568700549751, 108));
+    }
+
+    #[test]
+    fn every_batch_has_a_reserved_timestamp_above_a_gap() {
+        let batch_size = u64::from(TimeStamp::INGEST_BATCH_SIZE);
+
+        for logical in 0..2 * INGEST_PERIOD {
+            let first = TimeStamp::compose(1568700549751, logical);
+            let last = TimeStamp::new(first.0 + batch_size - 1);
+
+            let ts = TimeStamp::for_ingest(last);
+
+            assert!(ts.is_reserved_for_ingest(), "{ts}");
+            assert!((first.0 + INGEST_GAP..=last.0).contains(&ts.0), "{ts}");
+        }
     }
 
     #[test]

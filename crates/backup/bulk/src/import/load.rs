@@ -69,7 +69,7 @@ impl<'a> Destination<'a> {
         };
 
         // The timestamp precedes the check, so a write that the check misses lies above the import.
-        let began_at = session.position()?;
+        let began_at = session.ingest_timestamps(1)?[0];
         if !self.overwrites {
             let range = KeyRange::new(&first.summary().first_key, &last.summary().range().end);
             let skips_txn_values = !self.keys.have_versions();
@@ -139,7 +139,7 @@ impl<'a> Destination<'a> {
                 return Ok(check);
             }
 
-            let next_ts = self.session.timestamp()?;
+            let next_ts = self.session.ingest_timestamps(1)?[0];
             let ranges = Vec::from_iter(different.iter().map(|run| run.summary().range()));
             self.session
                 .require_no_client_commits(&ranges, &[ts, next_ts], renew)?;

@@ -26,7 +26,7 @@ use external_storage::sha256;
 use kvproto::brpb::File;
 use parking_lot::Mutex;
 use protobuf::Message as _;
-use txn_types::{KeyRange, RAW_TS_AGE_MAX, RangeSet, TimeStamp, overlapping};
+use txn_types::{KeyRange, RangeSet, TimeStamp, overlapping};
 
 use self::keyspaces::KeyspaceIds;
 pub use self::point::{PointRestore, PointRestoreSummary};
@@ -280,12 +280,7 @@ impl<'a> Restore<'a> {
 
     /// Returns a timestamp for each backup, below those of all writes that begin afterwards.
     fn new_timestamps(&self) -> Result<Vec<TimeStamp>> {
-        let timestamps = self.chain.iter().map(|_| self.session.timestamp());
-        let timestamps = timestamps.collect::<Result<Vec<TimeStamp>>>()?;
-
-        // A raw write may get a timestamp that its store has cached.
-        self.session.sleep(RAW_TS_AGE_MAX);
-        Ok(timestamps)
+        self.session.ingest_timestamps(self.chain.len())
     }
 
     /// Saves the timestamps of a load before it begins. A resumed restore must know of every

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
+use txn_types::TimeStamp;
 
 use super::layout::{Api, Key, Layout, Span};
 use super::pd::{Pd, Route};
@@ -89,16 +90,11 @@ impl Client {
         self.last_timestamp_of(1).await
     }
 
-    /// Returns a timestamp at which no transaction commits, for an ingest.
-    ///
-    /// Async commit and 1PC compute their commit timestamp by adding one to a timestamp in use, so
-    /// it often equals the next one from PD. An ingest at that timestamp would replace the write
-    /// record of the transaction, and leave its long value behind. Nobody uses the timestamps just
-    /// below this one.
-    pub(super) async fn unshared_timestamp(&self) -> u64 {
-        const BATCH_SIZE: u32 = 16;
+    /// Returns a timestamp at which no transaction commits.
+    pub(super) async fn ingest_timestamp(&self) -> u64 {
+        let last_of_batch = self.last_timestamp_of(TimeStamp::INGEST_BATCH_SIZE).await;
 
-        self.last_timestamp_of(BATCH_SIZE).await
+        TimeStamp::for_ingest(last_of_batch.into()).into_inner()
     }
 
     async fn last_timestamp_of(&self, count: u32) -> u64 {

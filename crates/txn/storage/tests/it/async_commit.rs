@@ -83,6 +83,24 @@ fn trap_1_read_before_publish_race() {
 }
 
 #[test]
+fn commit_at_the_timestamp_of_an_ingest_falls_back_to_two_phases() {
+    let ingest_ts = TimeStamp::for_ingest(u64::from(TimeStamp::INGEST_BATCH_SIZE).into());
+
+    for one_pc in [false, true] {
+        let commit_ts_after_read = |read_ts: TimeStamp| {
+            let world = World::new(1);
+            get(&world, world.context(), read_ts).unwrap();
+
+            let written: PrewriteResult = world.run(world.send(request(10, one_pc))).unwrap();
+            written.min_commit_ts.max(written.one_pc_commit_ts)
+        };
+
+        assert_eq!(commit_ts_after_read(ingest_ts.prev()), TimeStamp::zero());
+        assert_eq!(commit_ts_after_read(ingest_ts), ingest_ts.next());
+    }
+}
+
+#[test]
 fn a_lock_in_memory_blocks_reads_as_a_written_one() {
     let world = World::new(1);
     let _guard = publish(&world, "k", LockType::Put, false);

@@ -50,7 +50,7 @@ pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
     let span = world.pick_span(table, rng);
 
     let _gc_hold = world.snapshot().await;
-    let old_ts = world.client.unshared_timestamp().await;
+    let old_ts = world.client.ingest_timestamp().await;
     overwrite(world, &span, rng).await;
 
     ranges::wipe(world, &span).await;
@@ -77,7 +77,7 @@ async fn write_and_ingest(
     let _gc_hold = world.snapshot().await;
     let ts = match old_ts {
         Some(old_ts) => old_ts,
-        None => world.client.unshared_timestamp().await,
+        None => world.client.ingest_timestamp().await,
     };
     let values = BTreeMap::from_iter(span.keys().map(|key| (key, world.small_value(rng))));
 

@@ -25,7 +25,7 @@ const SHORT_VALUE_BYTES_MAX: usize = 255;
 pub(super) async fn run(world: &World, span: Span, rng: &mut StdRng) {
     let client = &world.client;
     let snapshot = world.snapshot().await;
-    let ts = client.unshared_timestamp().await;
+    let ts = client.ingest_timestamp().await;
 
     let mut piece = PieceBuilder::new(PieceKind::of(Cf::Write, &[], Some(&[])));
     let mut contents = Vec::new();

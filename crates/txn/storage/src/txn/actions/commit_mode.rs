@@ -3,9 +3,9 @@
 //!
 //! With async commit and 1PC the server computes the commit timestamp. It must be above every read
 //! so far, so it is derived from `max_ts` at the moment when the memory lock is published. If it
-//! exceeds the client's `max_commit_ts` or may be ahead of PD, or an earlier attempt of the request
-//! has left an ordinary lock, the request falls back to 2PC. Keys that are already processed keep
-//! their locks, which satisfy 2PC as well.
+//! exceeds the client's `max_commit_ts`, may be ahead of PD or is reserved for ingests, or if an
+//! earlier attempt of the request has left an ordinary lock, the request falls back to 2PC. Keys
+//! that are already processed keep their locks, which satisfy 2PC as well.
 //!
 //! Shared locks require 2PC, because CheckSecondaryLocks would not find them.
 //!
@@ -131,6 +131,12 @@ impl<'a> CommitMode<'a> {
                 return None;
             }
             if tso_view.is_some_and(|view| !view.allows_commit_after(ts.prev(), origin)) {
+                return None;
+            }
+
+            // An ingest at this timestamp would replace the write record. A higher one is no way
+            // out, because PD may still give this one to a reader that must see the commit.
+            if ts.is_reserved_for_ingest() {
                 return None;
             }
 
