@@ -9,13 +9,15 @@
 //! keeps serving them, which lets a rolling restart turn encryption on without an outage. The
 //! scheduler gives it no new ones.
 
+use std::collections::BTreeMap;
+
 use kvproto::brpb::CipherInfo;
 use kvproto::encryptionpb::EncryptionMethod;
 use kvproto::metapb::{NodeState, Store, StoreState};
-use kvproto::pdpb::GetMembersResponse;
+use kvproto::pdpb::{GetMembersResponse, Member};
 use serde::{Deserialize, Serialize};
 
-use crate::extension::{Extension, StoreProfile};
+use crate::extension::{Extension, MemberHost, StoreProfile};
 
 /// Why an encrypted cluster writes no backup and no log without a key.
 pub const BACKUP_NEEDS_KEY: &str = "the cluster is encrypted, and a backup or a log without a key \
@@ -53,6 +55,11 @@ impl Protection {
         } else {
             Protection::Plain
         }
+    }
+
+    /// Returns whether the server writes plain text, by choice or not.
+    pub fn is_plain(self) -> bool {
+        self != Protection::Encrypted
     }
 
     /// Returns what `store` has registered. TiKV and earlier releases register nothing.
@@ -142,6 +149,45 @@ pub fn rejection_of_new_member(
     })
 }
 
+/// Returns why PD must not store the task of a log backup, if it must not. The task has the key of
+/// the log and the credentials of its storage, and each of `members` gets a copy.
+///
+/// `reported` has what each `pd-server` has said of itself, by member id. An earlier release says
+/// `None`. A `pd-server` that has said nothing counts as plain: it gets the task when it returns.
+pub fn rejection_of_log_task(
+    members: &[Member],
+    reported: &BTreeMap<u64, Option<Protection>>,
+    stores: &[Store],
+) -> Option<String> {
+    if !is_cluster_encrypted(stores) {
+        return None;
+    }
+
+    for member in members {
+        let name = member.get_name();
+
+        let protection = if let Some(host) = MemberHost::of(member) {
+            let store = stores.iter().find(|store| store.get_id() == host.store_id);
+            store.and_then(Protection::of_store)
+        } else if let Some(protection) = reported.get(&member.get_member_id()) {
+            *protection
+        } else {
+            return Some(format!(
+                "the cluster is encrypted, and PD member {name:?} does not tell whether it \
+                 encrypts too: start it, or remove it with `tikv-ctl members remove`"
+            ));
+        };
+
+        if protection == Some(Protection::Plain) {
+            return Some(format!(
+                "the cluster is encrypted, but PD member {name:?} stores user keys, and the key \
+                 and the credentials of a log backup, in plain text: {REMEDY}"
+            ));
+        }
+    }
+    None
+}
+
 /// Returns whether one of `stores` rejects a backup or a log that has no key.
 pub fn backups_need_key(stores: &[Store]) -> bool {
     remaining(stores)
@@ -190,6 +236,44 @@ mod tests {
     #[test_case(EARLIER_RELEASE, [ENCRYPTED, ENCRYPTED] => false; "old store after an upgrade")]
     fn new_store_is_admitted(new: Option<Protection>, others: [Option<Protection>; 2]) -> bool {
         rejection_of_new_store(&store(new), &others.map(store)).is_none()
+    }
+
+    #[test_case(ENCRYPTED, &[ENCRYPTED] => true; "encrypted member")]
+    #[test_case(ENCRYPTED, &[PLAIN] => false; "plain member")]
+    #[test_case(ENCRYPTED, &[PLAIN_BY_CHOICE] => true; "explicit choice")]
+    #[test_case(ENCRYPTED, &[EARLIER_RELEASE] => true; "old member during an upgrade")]
+    #[test_case(ENCRYPTED, &[] => false; "silent member")]
+    #[test_case(PLAIN, &[PLAIN] => true; "plain cluster")]
+    fn pd_server_gets_a_log_task(
+        of_store: Option<Protection>,
+        reports: &[Option<Protection>],
+    ) -> bool {
+        let member = Member::default();
+        let reported = reports
+            .iter()
+            .map(|report| (member.get_member_id(), *report));
+        let reported = BTreeMap::from_iter(reported);
+
+        rejection_of_log_task(&[member], &reported, &[store(of_store)]).is_none()
+    }
+
+    #[test]
+    fn embedded_member_is_as_plain_as_its_store() {
+        const PLAIN_STORE_ID: u64 = 77;
+
+        let mut plain_store = store(PLAIN);
+        plain_store.set_id(PLAIN_STORE_ID);
+
+        let mut member = Member::default();
+        let host = MemberHost {
+            store_id: PLAIN_STORE_ID,
+        };
+        host.attach(&mut member);
+
+        let stores = [store(ENCRYPTED), plain_store];
+        let reason = rejection_of_log_task(&[member], &BTreeMap::new(), &stores).unwrap();
+
+        assert!(reason.contains("in plain text"), "{reason}");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_control::encryption::Protection;
 use cluster_control::extension::{Extension as _, MemberHost};
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use kvproto::pdpb::Member;
@@ -36,6 +37,12 @@ pub trait Group: Send + Sync {
     fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
         let members = self.members().unwrap_or_default().into_iter();
         ready(members.map(MemberHealth::new).collect()).boxed()
+    }
+
+    /// Returns how each member has said that it writes its files, by member id. A member that has
+    /// not greeted this one yet is missing. An embedded member and an earlier release say `None`.
+    fn protections(&self) -> BTreeMap<u64, Option<Protection>> {
+        BTreeMap::new()
     }
 
     /// Returns the id of an older cluster whose members have just looked for one of theirs at the

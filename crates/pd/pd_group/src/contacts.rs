@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use runtime::Instant;
 
 use crate::hello::Hello;
@@ -61,6 +62,15 @@ impl Contacts {
     pub(crate) fn fresh(&self, member_id: u64, now: Instant) -> Option<&Hello> {
         let (at, hello) = self.last.get(&member_id)?;
         (now < *at + FRESH).then_some(hello)
+    }
+
+    /// Returns what each member has last reported, however long ago: a member that has encrypted
+    /// its files does not start without a cipher, unless its operator chooses that.
+    pub(crate) fn protections(&self) -> BTreeMap<u64, Option<Protection>> {
+        self.last
+            .iter()
+            .map(|(member_id, (_, hello))| (*member_id, hello.protection))
+            .collect()
     }
 
     pub(crate) fn hints(&self, now: Instant) -> Vec<String> {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::{Error, Result, rpc};
 use kvproto::pdpb::Member;
@@ -46,8 +47,8 @@ pub(crate) struct Hello {
     pub(crate) certificate_expires_at: Option<u64>,
     /// Whether the server serves plain text beyond loopback.
     pub(crate) is_insecure: bool,
-    /// Whether the server is a `pd-server` that does not encrypt its files.
-    pub(crate) is_plain: bool,
+    /// How a `pd-server` writes its files. An embedded member and an earlier release report none.
+    pub(crate) protection: Option<Protection>,
     /// See [`Host::generations`](crate::Host::generations).
     pub(crate) generations: BTreeMap<u64, u64>,
     /// The client URLs of all members that the server knows.
@@ -127,7 +128,7 @@ mod tests {
             "is-low-on-space": true,
             "certificate-expires-at": 10,
             "is-insecure": true,
-            "is-plain": true,
+            "protection": "plain",
             "generations": {"4": 12},
             "member-urls": ["http://127.0.0.1:2379"],
             "vote": "http://127.0.0.1:2379",

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, FutureExt as _, join_all, ready};
@@ -190,7 +191,7 @@ impl<E: KvEngine> Roster<E> {
             is_low_on_space: self.local.is_low_on_space(),
             certificate_expires_at: self.local.channels.security.certificate_expires_at(),
             is_insecure: self.local.is_insecure,
-            is_plain: self.local.is_plain(),
+            protection: self.local.protection,
             generations: self
                 .local
                 .host
@@ -543,6 +544,14 @@ impl<E: KvEngine> Roster<E> {
     pub(crate) fn is_silent(&self, member_id: u64) -> bool {
         let (contacts, now) = (self.contacts.lock(), self.clock.now());
         member_id != self.identity.member_id && contacts.fresh(member_id, now).is_none()
+    }
+
+    /// See [`Group::protections`](pd::Group::protections).
+    pub(crate) fn protections(&self) -> BTreeMap<u64, Option<Protection>> {
+        let mut protections = self.contacts.lock().protections();
+
+        protections.insert(self.identity.member_id, self.local.protection);
+        protections
     }
 
     /// Builds the `GetMembers` response. Silent members are listed last, because a client may wait

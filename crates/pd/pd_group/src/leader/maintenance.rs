@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::encryption::Protection;
 use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
 use cluster_control::settings::{MAX_MEMBERS, settings_of};
 use engine_traits::KvEngine;
@@ -94,7 +95,9 @@ impl<E: KvEngine> Leader<E> {
             health.is_voter = voters.contains(&id);
             health.certificate_expires_at = hello.and_then(|hello| hello.certificate_expires_at);
             health.is_insecure = hello.is_some_and(|hello| hello.is_insecure);
-            health.is_plain = hello.is_some_and(|hello| hello.is_plain);
+            health.is_plain = hello
+                .and_then(|hello| hello.protection)
+                .is_some_and(Protection::is_plain);
             health.is_reachable = hello.is_some();
             health.clock_ahead_ms =
                 hello.map_or(0, |it| it.unix_ms.wrapping_sub(cluster_ms).cast_signed());

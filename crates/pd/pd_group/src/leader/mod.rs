@@ -3,6 +3,7 @@
 mod maintenance;
 mod removal;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -374,6 +375,10 @@ impl<E: KvEngine> Group for Leader<E> {
     fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
         let leader = self.clone();
         async move { leader.probe_members().await }.boxed()
+    }
+
+    fn protections(&self) -> BTreeMap<u64, Option<Protection>> {
+        self.roster.protections()
     }
 
     fn displaced_cluster(&self) -> Option<u64> {

@@ -136,14 +136,6 @@ impl Local {
         })
     }
 
-    /// Returns whether the server is a `pd-server` that does not encrypt its files.
-    pub(crate) fn is_plain(&self) -> bool {
-        matches!(
-            self.protection,
-            Some(Protection::Plain | Protection::PlainByChoice)
-        )
-    }
-
     #[cfg(test)]
     pub(crate) fn detached(runtime: &Runtime) -> Arc<Local> {
         Local::new(runtime, Channels::detached(), &tests::options())

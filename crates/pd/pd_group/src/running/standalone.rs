@@ -2,6 +2,7 @@
 //! request its metadata is converted to that of a member (`directory`). Behind a fence, it only
 //! waits for the request that lifts it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cluster_control::encryption::{Protection, rejection_of_new_member};
@@ -234,9 +235,17 @@ impl<E: KvEngine> Group for Alone<E> {
     fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
         let mut health = MemberHealth::new(self.roster.me());
         health.is_insecure = self.roster.local.is_insecure;
-        health.is_plain = self.roster.local.is_plain();
+        health.is_plain = self
+            .roster
+            .local
+            .protection
+            .is_some_and(Protection::is_plain);
 
         ready(vec![health]).boxed()
+    }
+
+    fn protections(&self) -> BTreeMap<u64, Option<Protection>> {
+        self.roster.protections()
     }
 
     fn displaced_cluster(&self) -> Option<u64> {

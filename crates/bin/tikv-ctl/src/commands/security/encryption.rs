@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use cluster_control::encryption::{Protection, is_cluster_encrypted};
+use cluster_control::encryption::{Protection, is_cluster_encrypted, rejection_of_log_task};
 use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::store_warnings::EncryptionStatus;
 use kvproto::metapb::Store;
@@ -279,7 +279,7 @@ async fn check_pd_servers(target: &Target, rotations: &[Rotation]) -> anyhow::Re
 /// Fails if the cluster is encrypted, and a PD member is plain without its operator's choice. Each
 /// member stores the boundaries of regions, and the key and the credentials of a log backup.
 ///
-/// A `pd-server` that does not respond fails too, because it gets that data when it returns.
+/// PD rejects the task of a log by the same rule, but only after the destination is reserved.
 pub(crate) async fn check_pd_is_encrypted(
     target: &Target,
     cluster: &Cluster,
@@ -289,32 +289,22 @@ pub(crate) async fn check_pd_is_encrypted(
         return Ok(());
     }
 
-    for member in cluster.pd_members() {
-        let name = member.get_name();
-        let protection = match MemberHost::of(&member) {
-            Some(host) => {
-                let store = stores.iter().find(|store| store.get_id() == host.store_id);
-                store.and_then(Protection::of_store)
-            }
-            None => {
-                let state = state_of(target, &member).with_context(|| {
-                    format!(
-                        "the cluster is encrypted, and PD member {name:?} does not tell whether \
-                         it encrypts too: start it, or remove it with `tikv-ctl members remove`"
-                    )
-                })?;
-                state.protection
-            }
-        };
+    let members = cluster.pd_members();
+    let mut reported = BTreeMap::new();
 
-        ensure!(
-            protection != Some(Protection::Plain),
-            "the cluster is encrypted, but PD member {name:?} stores user keys, and the key and \
-             the credentials of a log backup, in plain text: restart it with a cipher and a \
-             master key in [security.encryption], or with allow-plaintext-data = true there"
-        );
+    for member in &members {
+        // An embedded member has the keys of its store.
+        if MemberHost::of(member).is_none()
+            && let Ok(state) = state_of(target, member)
+        {
+            reported.insert(member.get_member_id(), state.protection);
+        }
     }
-    Ok(())
+
+    match rejection_of_log_task(&members, &reported, &stores) {
+        Some(reason) => Err(anyhow!(reason)),
+        None => Ok(()),
+    }
 }
 
 /// Returns a line for each `pd-server`. It converts all its data at its start, so it has no bytes

@@ -7,7 +7,10 @@
 mod cluster;
 mod kv;
 mod lease;
+mod log_secrets;
 mod watch;
+
+use std::sync::Arc;
 
 use futures::TryFutureExt as _;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, UnarySink};
@@ -139,9 +142,15 @@ impl Shared {
         let _queued = self.memory.reserve_request(bytes)?;
 
         let cluster_id = self.cluster_id;
+        let group = self.member.get().map(|(_, group)| Arc::clone(group));
+
         let plan = move |state: &pd_core::state::PdState| {
             let (changes, result) = plan(state.etcd())?;
             deletions::check(state.etcd(), cluster_id, &changes)?;
+
+            if let Some(group) = &group {
+                log_secrets::check(state, &**group, &changes)?;
+            }
 
             Ok((changes.into_iter().map(Change::Etcd).collect(), result))
         };

@@ -4,8 +4,10 @@
 use std::fs;
 use std::process::Output;
 
+use cluster_control::log_task::TaskName;
 use futures::TryStreamExt as _;
 use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse};
+use kvproto::etcdserverpb::{KvClient, PutRequest};
 use serde_json::Value;
 use test_cluster::{PdServer, TikvServer};
 
@@ -88,6 +90,13 @@ async fn log_start_and_rewrite_fail_while_a_pd_server_is_plain() {
     assert_failed_with(&site.ctl(&pd, &start), IS_PLAIN);
     assert!(!destination.exists());
     assert_failed_with(&site.ctl(&pd, &rewrite), IS_PLAIN);
+
+    // BR writes its task itself, so PD must refuse too.
+    let mut put_task = PutRequest::default();
+    put_task.set_key(TaskName("of-br".to_owned()).info());
+
+    let error = KvClient::new(channel(&pd)).put(&put_task).unwrap_err();
+    assert!(error.to_string().contains(IS_PLAIN), "{error}");
 
     // The only store precedes the `pd-server`.
     assert_eq!(servers(&site, &pd)[1]["protection"], "plain");
