@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use futures::future::try_join_all;
-use kvproto::kvrpcpb::{Op, PessimisticLockRequest, PessimisticLockWakeUpMode};
+use kvproto::kvrpcpb::{KeyError, Op, PessimisticLockRequest, PessimisticLockWakeUpMode};
 use test_tools::requests;
 
 use super::store::txn_prefix;
@@ -11,6 +11,8 @@ use super::{KeyKind, Outcome, Region, Target};
 use crate::Wait;
 
 const TIMEOUT_MS: u64 = TIMEOUT.as_secs() * 1000;
+/// The `wait_timeout` of a request that fails at once if the key is locked.
+const NO_WAIT: i64 = -1;
 
 fn lock_request(key: &[u8], start_ts: u64) -> PessimisticLockRequest {
     let mut request = requests::pessimistic_lock([key], start_ts, start_ts);
@@ -26,7 +28,8 @@ async fn unlock(region: &Region<'_>, key: &[u8], start_ts: u64) -> anyhow::Resul
     Ok(())
 }
 
-/// The transactions take the lock one after another, and then release it.
+/// The transactions take the lock one after another. They release it at the end, or when the key
+/// has as many holders as the store allows, and the next one would have to wait.
 pub(super) async fn share_one_key(
     target: &Target,
     name: &str,
@@ -37,28 +40,27 @@ pub(super) async fn share_one_key(
     let first_ts = target.timestamps(count).await?;
 
     let mut holders = Vec::new();
-    let mut outcome = Outcome::Served;
-
     for start_ts in (first_ts..).take(count) {
         let mut request = lock_request(&key, start_ts);
         request.mutations[0].set_op(Op::SharedPessimisticLock);
+        request.set_wait_timeout(NO_WAIT);
 
-        outcome = Outcome::of(async {
-            let response = region.call(request).await?;
-            ensure!(response.errors.is_empty(), "{:?}", response.errors);
-            Ok(())
-        })
-        .await?;
-        if outcome.is_rejection() {
-            break;
+        let mut response = region.call(request.clone()).await?;
+        if response.errors.iter().any(KeyError::has_locked) {
+            for holder_ts in std::mem::take(&mut holders) {
+                unlock(&region, &key, holder_ts).await?;
+            }
+            response = region.call(request).await?;
         }
+
+        ensure!(response.errors.is_empty(), "{:?}", response.errors);
         holders.push(start_ts);
     }
 
-    for start_ts in holders {
-        unlock(&region, &key, start_ts).await?;
+    for holder_ts in holders {
+        unlock(&region, &key, holder_ts).await?;
     }
-    Ok(outcome)
+    Ok(Outcome::Served)
 }
 
 /// All transactions ask for the lock at once, and each releases it as soon as it has it.
