@@ -22,6 +22,13 @@ pub(crate) struct Plan {
     /// Only the scenarios behind the tables of the README. Most need other programs, such as TiKV.
     #[arg(long, conflicts_with = "only")]
     headline: bool,
+    /// Run the growth test instead: CPU and memory at N and 10 N. --only and --list refer to its
+    /// rows.
+    #[arg(long, conflicts_with_all = ["headline", "quick", "save", "renew"])]
+    growth: bool,
+    /// Multiply each N of the growth test by this.
+    #[arg(long, value_name = "FACTOR", requires = "growth")]
+    scale: Option<f64>,
     /// Take a third of the time, with noisier measurements.
     #[arg(long)]
     quick: bool,
@@ -42,7 +49,7 @@ pub(crate) struct Plan {
 
 /// Builds and measures.
 pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
-    if !plan.list && !plan.renew {
+    if !plan.list && !plan.renew && !plan.growth {
         install_etcd(machine);
     }
     let programs = match plan.optimized {
@@ -91,6 +98,12 @@ fn arguments(plan: &Plan) -> Vec<String> {
     if plan.headline {
         arguments.push("--headline".to_owned());
     }
+    if plan.growth {
+        arguments.push("--growth".to_owned());
+    }
+    if let Some(scale) = plan.scale {
+        arguments.extend(["--scale".to_owned(), scale.to_string()]);
+    }
     if plan.renew {
         arguments.push("--renew".to_owned());
     }
@@ -131,6 +144,8 @@ mod tests {
         let plan = Plan {
             only: vec!["counts".to_owned(), "txn".to_owned()],
             headline: false,
+            growth: false,
+            scale: None,
             quick: true,
             optimized: false,
             list: false,

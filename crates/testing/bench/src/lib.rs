@@ -7,6 +7,7 @@
 )]
 
 mod client;
+pub mod growth;
 mod interrupt;
 mod lab;
 mod load;

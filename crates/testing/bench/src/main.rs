@@ -12,12 +12,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use bench::growth::{self, ROWS};
 use bench::{Lab, Line, Machine, Progress, Report, SCENARIOS, Settings, Verdict};
 use clap::{Parser, ValueEnum};
 
 /// The engines that are measured in this process use the same allocator as the server.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// The largest `--scale`. The keys of the growth test have room for such numbers.
+const SCALE_MAX: f64 = 100.0;
 
 /// Benchmarks the server against its baselines. Started by `cargo xtask bench`.
 #[derive(Parser)]
@@ -32,6 +36,12 @@ struct Flags {
     /// Run the scenarios behind the headline of the report
     #[arg(long, conflicts_with = "only")]
     headline: bool,
+    /// Run the growth test; --only and --list then refer to its rows
+    #[arg(long, conflicts_with_all = ["headline", "renew", "amend"])]
+    growth: bool,
+    /// Multiply the sizes of the growth test by this
+    #[arg(long, value_name = "FACTOR", requires = "growth")]
+    scale: Option<f64>,
     /// List the scenarios and what they measure
     #[arg(long)]
     list: bool,
@@ -86,6 +96,9 @@ fn main() -> ExitCode {
 }
 
 fn run(flags: Flags) -> anyhow::Result<()> {
+    if flags.growth {
+        return run_growth_test(&flags);
+    }
     if flags.list {
         for scenario in SCENARIOS {
             println!("{:<18} {}", scenario.name, scenario.about);
@@ -140,6 +153,59 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     println!("{}", count(&report.lines));
     println!("report: {}", saved.markdown.display());
     anyhow::ensure!(failures.is_empty(), "failed: {}", failures.join("; "));
+    Ok(())
+}
+
+/// Prints the table of the selected rows. Fails if one of them has failed or missed the goal.
+fn run_growth_test(flags: &Flags) -> anyhow::Result<()> {
+    if flags.list {
+        for row in ROWS {
+            println!("{:<20} {:>6} {}", row.name, row.size, row.about);
+        }
+        return Ok(());
+    }
+
+    let scale = flags.scale.unwrap_or(1.0);
+    anyhow::ensure!(
+        scale > 0.0 && scale <= SCALE_MAX,
+        "--scale must be above 0, and at most {SCALE_MAX}"
+    );
+
+    for name in &flags.only {
+        let is_known = ROWS.iter().any(|row| row.name == name);
+        anyhow::ensure!(is_known, "there is no row {name}; --list prints them");
+    }
+    let is_selected =
+        |name: &str| flags.only.is_empty() || flags.only.iter().any(|only| only == name);
+    let rows = Vec::from_iter(ROWS.iter().filter(|row| is_selected(row.name)));
+
+    bench::kill_children_on_signal().context("failed to install signal handlers")?;
+    let progress = Progress::of_stderr();
+
+    let mut results = Vec::new();
+    let mut failures = Vec::new();
+    for (index, row) in rows.iter().enumerate() {
+        progress.say(&format!(
+            "row {} of {}: {}",
+            index + 1,
+            rows.len(),
+            row.about
+        ));
+
+        match growth::measure(row, scale, progress) {
+            Ok(result) => {
+                if result.is_missed() {
+                    failures.push(format!("{} misses the goal", row.name));
+                }
+                results.push(result);
+            }
+            // Continue with the other rows.
+            Err(error) => failures.push(format!("{} has failed {error:#}", row.name)),
+        }
+    }
+
+    println!("\n{}", growth::table(&results));
+    anyhow::ensure!(failures.is_empty(), "\n{}", failures.join("\n"));
     Ok(())
 }
 

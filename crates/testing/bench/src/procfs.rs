@@ -7,6 +7,11 @@ use anyhow::{Context, ensure};
 
 const ROCKSDB_THREAD_PREFIX: &str = "rocksdb";
 
+// Fields of `/proc/PID/stat`, numbered as in proc(5).
+const NAME_FIELD: usize = 2;
+const USER_TIME_FIELD: usize = 14;
+const CHILDREN_USER_TIME_FIELD: usize = 16;
+
 /// RocksDB counts as idle after this time without CPU use.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(500);
 const COMPACTIONS_MAX: Duration = Duration::from_secs(600);
@@ -22,6 +27,16 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
 /// Returns the sum of [`cpu_time`] over these processes.
 pub(crate) fn total_cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
     pids.iter().copied().map(cpu_time).sum()
+}
+
+/// Returns the user and system CPU time of the children that this process has reaped.
+pub(crate) fn cpu_time_of_ended_children() -> anyhow::Result<Duration> {
+    let stat = fs::read_to_string("/proc/self/stat")?;
+
+    let ticks = user_and_system_ticks(&stat, CHILDREN_USER_TIME_FIELD);
+    Ok(duration_of(
+        ticks.context("failed to parse /proc/self/stat")?,
+    ))
 }
 
 /// Returns the CPU time of a process since [`cpu_time`] has returned `earlier`, rounded up by a
@@ -118,10 +133,17 @@ pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
     }
 }
 
-/// Fields 14 and 15. The name in field 2 may contain anything, so they are counted from its end.
 fn cpu_ticks(stat: &str) -> Option<u64> {
+    user_and_system_ticks(stat, USER_TIME_FIELD)
+}
+
+/// Adds a field with a user time and the next one, which has the system time. The name may contain
+/// anything, so the fields are counted from its end.
+fn user_and_system_ticks(stat: &str, user_field: usize) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_whitespace().skip(11);
+    let mut fields = after_name
+        .split_whitespace()
+        .skip(user_field - NAME_FIELD - 1);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)

@@ -25,7 +25,7 @@ pub(crate) use etcd::Etcd;
 pub(crate) use keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 pub(crate) use local::Rocks;
 pub(crate) use pd::Pd;
-pub(crate) use protected::{GRANTED_FAMILY, Protected, Protection};
+pub(crate) use protected::{GRANTED_FAMILY, Protected, Protection, create_certificates, with_tls};
 pub(crate) use store::{Pending, Store, bytes_of_thread};
 pub(crate) use stores::{Build, Layout, Stores};
 pub(crate) use system_calls::{can_count_system_calls, count_system_calls};

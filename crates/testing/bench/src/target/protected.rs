@@ -91,13 +91,14 @@ impl Protected {
 }
 
 /// Creates a CA, and the certificates `node` and `app`.
-fn create_certificates(keys: &Path) -> anyhow::Result<()> {
+pub(crate) fn create_certificates(keys: &Path) -> anyhow::Result<()> {
     run_ctl(keys, "cert create-ca")?;
     run_ctl(keys, "cert create-node 127.0.0.1")?;
     run_ctl(keys, "cert create-client app")
 }
 
-fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
+/// Gives a server the certificate `node`.
+pub(crate) fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
     let files = certificate_files(keys, "node");
     let trust = Trust::anonymous(&files[0])?;
 

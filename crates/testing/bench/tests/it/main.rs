@@ -1,6 +1,7 @@
 //! Tests of the public API: the report as a golden file, signal handling, and a smoke run of the
 //! loads.
 
+mod growth;
 mod interrupt;
 mod report;
 mod smoke;
