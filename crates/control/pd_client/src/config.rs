@@ -25,8 +25,8 @@ pub struct Config {
     /// How long [`RpcClient::connect`](crate::RpcClient::connect) searches for a leader. Default 30
     /// s.
     pub connect_timeout: Duration,
-    /// If set, a search for the leader tells each PD server this name, and the cluster that it
-    /// looks for. Default none.
+    /// If set, a search for the leader of a known cluster tells each PD server this name. Default
+    /// none.
     pub caller_component: Option<&'static str>,
 }
 

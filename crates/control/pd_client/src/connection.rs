@@ -76,7 +76,7 @@ impl Connection {
     /// Returns whether the member confirms its leadership within `timeout`. Its member list is kept
     /// for the next search.
     pub(crate) async fn still_leads(&self, timeout: Duration) -> bool {
-        let request = pdpb::GetMembersRequest::default();
+        let request = members_request(Some(self.cluster_id()), None);
 
         match get_members(&self.pd, &request, timeout).await {
             Ok(response)
@@ -124,6 +124,20 @@ fn remember_hosts(response: &pdpb::GetMembersResponse) {
 
     urls.filter_map(|url| dial_address(url).ok())
         .for_each(remember_host);
+}
+
+/// A caller that knows its cluster always names it in the header. An empty PD takes one that names
+/// it only in the channel for a store of an earlier release, and refuses to found a cluster.
+fn members_request(cluster_id: Option<u64>, component: Option<&str>) -> pdpb::GetMembersRequest {
+    let mut request = pdpb::GetMembersRequest::default();
+
+    if let Some(cluster_id) = cluster_id {
+        let header = request.mut_header();
+        header.set_cluster_id(cluster_id);
+        header.set_caller_component(component.unwrap_or_default().to_owned());
+    }
+
+    request
 }
 
 async fn get_members(
@@ -274,7 +288,7 @@ impl Connector {
     ) -> Result<std::result::Result<(Channel, pdpb::GetMembersResponse), String>> {
         let channel = self.dial(address, cluster_id);
         let client = pdpb::PdClient::new(channel.clone());
-        let request = self.members_request(cluster_id);
+        let request = members_request(cluster_id, self.caller_component);
 
         let members = match get_members(&client, &request, self.timeout).await {
             Ok(members) => members,
@@ -298,20 +312,6 @@ impl Connector {
             // gRPC reconnects by itself, perhaps to another cluster. So the channel must name one.
             None => Ok(Ok((self.dial(address, Some(got)), members))),
         }
-    }
-
-    fn members_request(&self, cluster_id: Option<u64>) -> pdpb::GetMembersRequest {
-        let mut request = pdpb::GetMembersRequest::default();
-
-        if let Some(component) = self.caller_component
-            && let Some(cluster_id) = cluster_id
-        {
-            let header = request.mut_header();
-            header.set_cluster_id(cluster_id);
-            header.set_caller_component(component.to_owned());
-        }
-
-        request
     }
 
     fn dial(&self, address: &str, cluster_id: Option<u64>) -> Channel {

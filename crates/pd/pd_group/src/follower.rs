@@ -24,7 +24,7 @@ use grpcio::{
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use kvproto::pdpb::GetMembersRequest;
+use kvproto::pdpb::{GetMembersRequest, ReportMinResolvedTsRequest, StoreHeartbeatRequest};
 use pd::{Backend, PdConfig, Result, guard_routes, rpc_table, until_disconnected};
 use runtime::{Runtime, Timer};
 use security::{
@@ -34,6 +34,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::channels::{AnyMethod, Channels, address, any_method, bytes_of, request_of};
+use crate::founding::cluster_of_store;
 use crate::local_api;
 use crate::registration::{self, REGISTER, finish, one_request};
 use crate::roster::Roster;
@@ -46,6 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between checks that the target of a forwarded call is still the leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
+const STORE_HEARTBEAT: &str = "/pdpb.PD/StoreHeartbeat";
+const MIN_RESOLVED_TS: &str = "/pdpb.PD/ReportMinResolvedTS";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
 /// All RPCs that the leader serves.
@@ -90,7 +93,10 @@ impl<E: KvEngine> Follower<E> {
             let gate = gate.clone();
             service = service.add_duplex_streaming_handler(method, move |ctx, requests, sink| {
                 let caller = gate.caller(&ctx);
-                ctx.spawn(Arc::clone(&this).handle(method, caller, requests, sink));
+                let channel_cluster = Recipient::cluster_of_call(&ctx);
+
+                let this = Arc::clone(&this);
+                ctx.spawn(this.handle(method, caller, channel_cluster, requests, sink));
             });
         }
 
@@ -118,11 +124,19 @@ impl<E: KvEngine> Follower<E> {
         self: Arc<Self>,
         method: &'static AnyMethod,
         caller: Option<Caller>,
+        channel_cluster: Option<u64>,
         mut requests: RequestStream<Vec<u8>>,
         mut sink: DuplexSink<Vec<u8>>,
     ) {
         let result = match method.name {
-            MEMBERS => self.get_members(caller, &mut requests, &mut sink).await,
+            MEMBERS => {
+                self.get_members(caller, channel_cluster, &mut requests, &mut sink)
+                    .await
+            }
+            STORE_HEARTBEAT | MIN_RESOLVED_TS if self.roster.listens_for_stores() => {
+                self.reject_store_report(method, caller, &mut requests)
+                    .await
+            }
             // The bytes encode `SERVING`. An empty response would mean `UNKNOWN`.
             HEALTH => respond_unary(&mut requests, &mut sink, vec![8, 1]).await,
             REGISTER => self.register(caller, &mut requests, &mut sink).await,
@@ -131,18 +145,42 @@ impl<E: KvEngine> Follower<E> {
         finish(result, requests, sink).await;
     }
 
+    /// Records the cluster that the periodic report of a store names. An empty server has no leader
+    /// to forward it to.
+    async fn reject_store_report(
+        &self,
+        method: &AnyMethod,
+        caller: Option<Caller>,
+        requests: &mut RequestStream<Vec<u8>>,
+    ) -> std::result::Result<(), RpcStatus> {
+        let request = one_request(requests).await;
+
+        let header = if method.name == STORE_HEARTBEAT {
+            request_of::<StoreHeartbeatRequest>(&request)?.take_header()
+        } else {
+            request_of::<ReportMinResolvedTsRequest>(&request)?.take_header()
+        };
+        if may_be_store(caller) {
+            self.roster.record_store_call(header.get_cluster_id());
+        }
+
+        Err(unavailable(self.roster.why_no_leader()))
+    }
+
     async fn get_members(
         &self,
         caller: Option<Caller>,
+        channel_cluster: Option<u64>,
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
         let request = one_request(requests).await;
 
-        // Without TLS there is no caller, and no certificate to check.
-        let may_be_store = caller.is_none_or(|caller| caller.rights().is_node());
-        if may_be_store && let Ok(request) = request_of::<GetMembersRequest>(&request) {
-            self.roster.record_leader_search(request.get_header());
+        if may_be_store(caller)
+            && let Ok(request) = request_of::<GetMembersRequest>(&request)
+            && let Some(cluster_id) = cluster_of_store(request.get_header(), channel_cluster)
+        {
+            self.roster.record_store_call(cluster_id);
         }
 
         // Wait for a leader: most clients cannot use a response without one.
@@ -371,6 +409,11 @@ async fn send(
     sink.send((response, WriteFlags::default()))
         .await
         .map_err(status_of)
+}
+
+/// Without TLS there is no caller, and no certificate to check.
+fn may_be_store(caller: Option<Caller>) -> bool {
+    caller.is_none_or(|caller| caller.rights().is_node())
 }
 
 fn unavailable(reason: String) -> RpcStatus {

@@ -15,9 +15,17 @@
 //! Servers that are all wiped cannot tell that from a first start. So, with
 //! [`Options::waits_for_init`](crate::Options::waits_for_init), they take these steps only while
 //! `tikv-ctl init` runs against one of them. A server rejects that command while a PD server or a
-//! store of an existing cluster looks for PD at its address.
+//! store of an existing cluster looks for PD at its address. It recognizes a store by its calls:
+//!
+//! | store | call |
+//! |---|---|
+//! | this release | `GetMembers` with its cluster and [`STORE_COMPONENT`] in the header |
+//! | 0.1.4 | `GetMembers` without a header, on a channel that names its cluster |
+//! | TiKV | `StoreHeartbeat` and `ReportMinResolvedTS`; its `GetMembers` names no cluster |
 
 use std::time::Duration;
+
+use kvproto::pdpb::RequestHeader;
 
 /// The `caller_component` with which a store searches for the PD leader. A client may name its
 /// cluster too, but it has no data, and must not block a founding.
@@ -26,6 +34,19 @@ pub const STORE_COMPONENT: &str = "tikv-server-store";
 /// A store that has lost its PD calls again within this time: an attempt takes at most 2 s, and the
 /// backoff after it at most 3 s.
 pub(crate) const STORE_RETRY_MAX: Duration = Duration::from_secs(6);
+
+/// Returns the cluster whose store may have sent a `GetMembers` with `header`, on a channel that
+/// names `channel_cluster`.
+pub(crate) fn cluster_of_store(
+    header: &RequestHeader,
+    channel_cluster: Option<u64>,
+) -> Option<u64> {
+    match header.get_cluster_id() {
+        // The Rust client of 0.1.4 sends the same as its store, so it counts too.
+        0 => channel_cluster,
+        cluster_id => (header.get_caller_component() == STORE_COMPONENT).then_some(cluster_id),
+    }
+}
 
 /// What an empty server does next.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,8 +93,26 @@ pub(crate) fn decide<'a>(
 #[cfg(test)]
 mod tests {
     use runtime::Rng;
+    use test_case::test_case;
 
     use super::*;
+
+    #[test_case(STORE_COMPONENT, 7, Some(7) => Some(7); "store of a cluster")]
+    #[test_case("", 0, Some(7) => Some(7); "store of an earlier release")]
+    #[test_case("", 0, None => None; "new store")]
+    #[test_case("", 7, Some(7) => None; "rust client")]
+    #[test_case("tidb", 7, None => None; "go client")]
+    fn cluster_that_blocks_the_founding(
+        component: &str,
+        cluster_id: u64,
+        channel_cluster: Option<u64>,
+    ) -> Option<u64> {
+        let mut header = RequestHeader::default();
+        header.set_cluster_id(cluster_id);
+        header.set_caller_component(component.to_owned());
+
+        cluster_of_store(&header, channel_cluster)
+    }
 
     #[test]
     fn exactly_one_server_founds_whatever_each_can_reach() {

@@ -16,7 +16,7 @@ use cluster_control::encryption::Protection;
 use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, FutureExt as _, join_all, ready};
-use kvproto::pdpb::{GetMembersResponse, Member, RequestHeader};
+use kvproto::pdpb::{GetMembersResponse, Member};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use pd::Result;
@@ -31,7 +31,7 @@ use crate::channels::address;
 use crate::contacts::Contacts;
 use crate::directory::Identity;
 use crate::displacement::{founded_at, must_stop};
-use crate::founding::{STORE_COMPONENT, STORE_RETRY_MAX};
+use crate::founding::STORE_RETRY_MAX;
 use crate::hello::Hello;
 use crate::member::Quarantine;
 use crate::metadata::REGION;
@@ -149,17 +149,16 @@ impl<E: KvEngine> Roster<E> {
         self.contacts.lock().displaced(self.clock.now())
     }
 
-    /// Records a `GetMembers` request. An empty server must not found a cluster at an address at
-    /// which a store of another cluster looks for its PD.
-    pub(crate) fn record_leader_search(&self, header: &RequestHeader) {
-        // A server that needs no `init` founds its cluster at once. A store's call would stop that
-        // only by chance.
-        let is_empty_and_waits = self.identity.cluster_id == 0 && self.local.waits_for_init;
+    /// Returns whether the server is empty, and founds a cluster only on `init`. One that needs no
+    /// `init` founds it at once, which a store's call would stop only by chance.
+    pub(crate) fn listens_for_stores(&self) -> bool {
+        self.identity.cluster_id == 0 && self.local.waits_for_init
+    }
 
-        let cluster_id = header.get_cluster_id();
-        let is_store = header.get_caller_component() == STORE_COMPONENT;
-
-        if is_empty_and_waits && is_store && cluster_id != 0 {
+    /// Records the call of a store. An empty server must not found a cluster at an address at which
+    /// a store of another cluster looks for its PD.
+    pub(crate) fn record_store_call(&self, cluster_id: u64) {
+        if self.listens_for_stores() && cluster_id != 0 {
             let now = self.clock.now();
             self.contacts.lock().record_displaced(cluster_id, now);
         }

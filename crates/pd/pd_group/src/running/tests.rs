@@ -11,7 +11,7 @@ use cluster_control::Floors;
 use data_files::DataFiles;
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
-use kvproto::pdpb::{GetMembersResponse, RequestHeader};
+use kvproto::pdpb::GetMembersResponse;
 use pd::PdConfig;
 use runtime::Stepper;
 use test_case::test_case;
@@ -19,7 +19,7 @@ use test_case::test_case;
 use super::{INIT_VALIDITY, Local};
 use crate::channels::Channels;
 use crate::directory::Identity;
-use crate::founding::{STORE_COMPONENT, STORE_RETRY_MAX};
+use crate::founding::STORE_RETRY_MAX;
 use crate::hello::Hello;
 use crate::roster::{Damage, Roster};
 use crate::server::{Host, Options};
@@ -170,18 +170,13 @@ fn roster_without_cluster(stepper: &Stepper) -> Arc<Roster<MemEngine>> {
     Roster::new(identity, MemEngine::new(), &local)
 }
 
-#[test_case(STORE_COMPONENT, CLUSTER_ID => Some(CLUSTER_ID); "store of a cluster")]
-#[test_case(STORE_COMPONENT, 0 => None; "new store")]
-#[test_case("tidb", CLUSTER_ID => None; "client of a cluster")]
-fn cluster_that_blocks_the_founding(component: &str, cluster_id: u64) -> Option<u64> {
+#[test_case(CLUSTER_ID => Some(CLUSTER_ID); "store of a cluster")]
+#[test_case(0 => None; "new store")]
+fn cluster_that_blocks_the_founding(cluster_id: u64) -> Option<u64> {
     let stepper = Stepper::new(0);
     let roster = roster_without_cluster(&stepper);
 
-    let mut header = RequestHeader::default();
-    header.set_cluster_id(cluster_id);
-    header.set_caller_component(component.to_owned());
-    roster.record_leader_search(&header);
-
+    roster.record_store_call(cluster_id);
     roster.displaced_cluster()
 }
 

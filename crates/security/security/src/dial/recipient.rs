@@ -74,6 +74,14 @@ impl Recipient {
         })
     }
 
+    /// Returns the cluster that the channel of a call names, if it names one.
+    #[must_use]
+    pub fn cluster_of_call(context: &RpcContext<'_>) -> Option<u64> {
+        let recipient = Recipient::parse(user_agent(context)?)?;
+
+        (recipient.cluster_id != UNKNOWN_ID).then_some(recipient.cluster_id)
+    }
+
     /// Fails if `header` names another recipient than this server.
     pub fn check_header(self, header: &[u8]) -> Result<(), WrongRecipient> {
         let expected = Recipient::parse(header).unwrap_or(Recipient::ANY);
@@ -106,10 +114,16 @@ impl std::fmt::Display for Recipient {
     }
 }
 
+fn user_agent<'a>(context: &'a RpcContext<'_>) -> Option<&'a [u8]> {
+    let mut headers = context.request_headers().iter();
+    let (_, value) = headers.find(|(name, _)| *name == USER_AGENT)?;
+
+    Some(value)
+}
+
 impl ServerChecker for Recipient {
     fn check(&mut self, context: &RpcContext<'_>) -> CheckResult {
-        let mut headers = context.request_headers().iter();
-        let Some((_, user_agent)) = headers.find(|(name, _)| *name == USER_AGENT) else {
+        let Some(user_agent) = user_agent(context) else {
             return CheckResult::Continue;
         };
 

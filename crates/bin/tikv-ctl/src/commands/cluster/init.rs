@@ -84,7 +84,7 @@ fn check_is_new(args: &InitArgs, servers: &BTreeMap<String, PdSelf>) -> anyhow::
         bail!(
             "no cluster was founded: servers of cluster {cluster_id} look for their PD at these \
              addresses; mount its disks, or, if its data is lost here, run on them: \
-             tikv-ctl recover; to give up that cluster instead, stop its servers first"
+             tikv-ctl recover; to give up that cluster instead, stop its servers and clients first"
         );
     }
 

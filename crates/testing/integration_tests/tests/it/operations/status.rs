@@ -1,13 +1,19 @@
 //! `tikv-ctl status` and `/ready` judge by the present.
 
-use kvproto::pdpb::{StoreGlobalConfigRequest, UpdateServiceGCSafePointRequest};
+use std::sync::Arc;
+
+use grpcio::{ChannelBuilder, EnvBuilder};
+use kvproto::pdpb::{
+    GetMembersRequest, PdClient, StoreGlobalConfigRequest, StoreHeartbeatRequest,
+    UpdateServiceGCSafePointRequest,
+};
 use serde_json::json;
 
 use super::misplaced_data::assert_not_caught_up;
 use super::site::{Site, assert_exit, ctl};
 use crate::change_feed::request_header;
 use crate::clients::incompressible;
-use crate::wire::pd_client_at;
+use crate::wire::{channel, pd_client_at};
 
 #[test]
 fn status_is_healthy_only_while_any_server_may_stop() {
@@ -197,6 +203,39 @@ fn wiped_separate_pd_founds_no_cluster_while_a_store_of_the_old_one_runs() {
 
     site.kill(STORE);
     site.until("PD has forgotten the store", || site.ctl("init").0 == 0);
+}
+
+#[test]
+fn empty_pd_founds_no_cluster_after_a_call_of_a_store_of_another_release() {
+    const OF_TIKV: u64 = 7;
+    const OF_EARLIER_RELEASE: u64 = 8;
+
+    let mut site = Site::new(1, 1);
+    site.start(0, "--wait-for-init");
+    site.until_logged(0, "waiting for other PD servers");
+    let address = site.machines[0].pd.clone();
+
+    // A store of TiKV names its cluster only in its reports.
+    let mut heartbeat = StoreHeartbeatRequest::default();
+    heartbeat.mut_header().set_cluster_id(OF_TIKV);
+
+    let tikv = PdClient::new(channel(&address));
+    tikv.store_heartbeat(&heartbeat).unwrap_err();
+    site.fails("init", &format!("servers of cluster {OF_TIKV} look"));
+
+    // A store of 0.1.4 names it only in its channel.
+    let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
+    let user_agent = format!("tikv-recipient/{OF_EARLIER_RELEASE}/0");
+    let builder = ChannelBuilder::new(environment).primary_user_agent(&user_agent);
+
+    let earlier_release = PdClient::new(builder.connect(&address));
+    earlier_release
+        .get_members(&GetMembersRequest::default())
+        .unwrap_err();
+    site.fails(
+        "init",
+        &format!("servers of cluster {OF_EARLIER_RELEASE} look"),
+    );
 }
 
 #[test]
