@@ -64,7 +64,9 @@ impl WatchContext {
             }
 
             let waker = context.waker();
-            let is_registered = registered.as_ref().is_some_and(|it| it.will_wake(waker));
+            let is_registered = registered
+                .as_ref()
+                .is_some_and(|earlier_waker| earlier_waker.will_wake(waker));
             if is_registered && self.clock.now() < sleep.deadline() {
                 return Poll::Pending;
             }
