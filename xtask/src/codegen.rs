@@ -1,14 +1,15 @@
 //! `cargo xtask codegen`: writes the documents that are generated from the code they describe.
 //!
-//! Each is the concatenated standard output of cargo examples. To add a document, add a line to
-//! `DOCUMENTS`.
+//! Most are the concatenated standard output of cargo examples. To add such a document, add a line
+//! to `DOCUMENTS`. The page of limits is a template that is filled with constants.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Context, bail};
 
 use crate::setup::Machine;
-use crate::{compile, process};
+use crate::{compile, process, template};
 
 /// Examples and the document they print.
 pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
@@ -32,6 +33,9 @@ pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
     (&["ctl_reference"], "docs/reference/tikv-ctl.md"),
 ];
 
+const LIMITS_TEMPLATE: &str = "xtask/templates/limits.md.in";
+const LIMITS_DOCUMENT: &str = "docs/reference/limits.md";
+
 /// Whether the documents are written or compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -47,7 +51,8 @@ pub(crate) fn codegen(machine: &Machine, mode: Mode) -> anyhow::Result<()> {
     }
     process::run(&mut build)?;
 
-    let mut stale = Vec::new();
+    let root = machine.repo().root();
+    let mut generated = vec![(LIMITS_DOCUMENT, limits_page(root)?.into_bytes())];
     for (examples, document) in DOCUMENTS {
         let directory = machine.target_directory().join("debug/examples");
         let mut printed = Vec::new();
@@ -55,7 +60,12 @@ pub(crate) fn codegen(machine: &Machine, mode: Mode) -> anyhow::Result<()> {
             let program = directory.join(example);
             printed.extend(process::read(&mut std::process::Command::new(program))?);
         }
-        let path = machine.repo().root().join(document);
+        generated.push((*document, printed));
+    }
+
+    let mut stale = Vec::new();
+    for (document, printed) in generated {
+        let path = root.join(document);
         if fs::read(&path).is_ok_and(|now| now == printed) {
             println!("codegen: {document} is up to date");
             continue;
@@ -66,7 +76,7 @@ pub(crate) fn codegen(machine: &Machine, mode: Mode) -> anyhow::Result<()> {
                 fs::write(&path, printed)
                     .with_context(|| format!("failed to write {}", path.display()))?;
             }
-            Mode::Check => stale.push(*document),
+            Mode::Check => stale.push(document),
         }
     }
     if !stale.is_empty() {
@@ -76,4 +86,14 @@ pub(crate) fn codegen(machine: &Machine, mode: Mode) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+fn limits_page(root: &Path) -> anyhow::Result<String> {
+    let read = |path: &Path| {
+        fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+    };
+
+    let text = read(&root.join(LIMITS_TEMPLATE))?;
+    template::fill(&text, |source| read(&root.join("crates").join(source)))
+        .with_context(|| format!("failed to fill in {LIMITS_TEMPLATE}"))
 }

@@ -28,6 +28,7 @@ mod run;
 mod setup;
 mod sim;
 mod soak;
+mod template;
 mod test;
 mod tidy;
 mod timings;

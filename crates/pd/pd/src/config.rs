@@ -18,6 +18,9 @@ pub const GC_TIME_MIN: Duration = Duration::from_secs(10);
 /// The maximum GC life time and run interval: 10 years.
 pub const GC_TIME_MAX: Duration = Duration::from_secs(10 * 366 * 86_400);
 
+/// The default of [`PdConfig::grpc_concurrent_streams`].
+const GRPC_STREAMS_MAX: i32 = 1024;
+
 /// The configuration of a PD member.
 #[derive(Clone)]
 pub struct PdConfig {
@@ -81,7 +84,7 @@ impl Default for PdConfig {
             version: "8.5.5".to_owned(),
             git_hash: String::new(),
             grpc_threads: 1,
-            grpc_concurrent_streams: 1024,
+            grpc_concurrent_streams: GRPC_STREAMS_MAX,
             grpc_memory_quota: 512 << 20,
             memory: Quota::root("pd", 256 << 20),
             etcd: EtcdLimits::default(),

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The default of [`Config::snapshots_max`], which no key of a server changes.
+const SNAPSHOTS_MAX: usize = 8;
+
 /// Settings for all regions of a store. The caller ticks the peers once per `tick_interval`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
@@ -66,7 +69,7 @@ impl Default for Config {
             message_max_bytes: 1 << 20,
             inflight_messages: 256,
             inflight_max_bytes: 32 << 20,
-            snapshots_max: 8,
+            snapshots_max: SNAPSHOTS_MAX,
             log_gc_bytes: 64 << 20,
             log_min_removed: 50,
             log_max_entries: 196_608,
