@@ -150,7 +150,11 @@ pub fn grpc_server(
     message_bytes_max: usize,
     env: Arc<Environment>,
 ) -> ServerBuilder {
-    let quota = ResourceQuota::new(Some("pd")).resize_memory(config.grpc_memory_quota);
+    // The peer port has larger messages than the client port, and must be able to receive them.
+    let quota_bytes = config
+        .grpc_memory_quota
+        .max(message_bytes_max.saturating_mul(2));
+    let quota = ResourceQuota::new(Some("pd")).resize_memory(quota_bytes);
     let message_bytes_max = i32::try_from(message_bytes_max).unwrap_or(i32::MAX);
 
     // No client of PD or of etcd compresses its requests.
