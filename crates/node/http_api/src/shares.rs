@@ -51,9 +51,12 @@ impl Shares {
 
         let part_of = |limit: usize| Semaphore::new(limit.div_ceil(SHARES));
         let new_share = || {
+            // The prefix keeps a caller that is named `watches` apart from the quota of that name.
+            let holder = format!("caller {}", caller.name());
+
             Arc::new(Share {
-                request_memory: share_of(&self.quotas.api, caller.name()),
-                catch_up_memory: share_of(&self.quotas.watches, caller.name()),
+                request_memory: share_of(&self.quotas.api, &holder),
+                catch_up_memory: share_of(&self.quotas.watches, &holder),
                 lists: part_of(self.quotas.lists_max()),
                 catch_ups: Semaphore::new(CATCH_UPS_MAX),
                 feeds: FeedQuota::new(FEEDS_MAX),
