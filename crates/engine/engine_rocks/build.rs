@@ -4,9 +4,10 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-const SOURCES: [&str; 4] = [
+const SOURCES: [&str; 5] = [
     "src/encrypted/file_system.cc",
     "src/blobs/hooks.cc",
+    "src/ingest.cc",
     "src/newer_entries/filter.cc",
     "src/verify/hooks.cc",
 ];

@@ -467,9 +467,9 @@ impl KvEngine for MemEngine {
         })
     }
 
-    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
+    fn ingest_atomically(&self, files: &[(Cf, &Path)]) -> Result<()> {
         let mut batch = self.write_batch();
-        for path in files {
+        for &(cf, path) in files {
             ingest_file::read(path, |key, value| match value {
                 Some(value) => batch.put(cf, key, value),
                 None => batch.delete(cf, key),

@@ -301,7 +301,7 @@ fn occupy_base_level(database: &Database, cf: Cf) -> Result<()> {
         writer.delete(PLACEHOLDER_KEY)?;
         writer.finish()?;
 
-        let ingested = external::ingest(database, cf, std::slice::from_ref(&path));
+        let ingested = external::ingest(database, &[(cf, path.as_path())]);
         let _ = Obsolete::TempFile.remove(&path);
         ingested?;
     }

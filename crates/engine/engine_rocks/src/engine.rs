@@ -328,11 +328,11 @@ impl KvEngine for RocksEngine {
         external::read(&self.database, path, start, visit)
     }
 
-    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
-        // Without a snapshot, files in an empty range keep the sequence number 0, and need no
-        // compaction to get rid of another.
+    fn ingest_atomically(&self, files: &[(Cf, &Path)]) -> Result<()> {
+        // Without a snapshot, the files of a single column family keep the sequence number 0 in an
+        // empty range, and need no compaction to get rid of another.
         self.snapshots.clear();
-        let ingested = external::ingest(&self.database, cf, files);
+        let ingested = external::ingest(&self.database, files);
 
         self.snapshots.clear();
         ingested

@@ -49,13 +49,21 @@ pub(crate) fn write(
     writer.finish().map_err(|error| from_rocks(&error))
 }
 
-pub(crate) fn ingest(database: &Database, cf: Cf, files: &[PathBuf]) -> Result<()> {
-    // RocksDB also reads its own SSTs, to find the level for the new ones.
-    let ingest = || take(database.db(), database.cf(cf), files, Verify::BeforeIngest);
+pub(crate) fn ingest(database: &Database, files: &[(Cf, &Path)]) -> Result<()> {
+    let with_handles: Vec<(&CfHandle<'_>, &Path)> = files
+        .iter()
+        .map(|(cf, path)| (database.cf(*cf), *path))
+        .collect();
+    let ingest = || take(database.db(), &with_handles, Verify::BeforeIngest);
 
-    database
-        .change_files(cf, ingest)
-        .inspect_err(|error| database.record_corruption(error))
+    let changes_write_records = files.iter().any(|(cf, _)| *cf == Cf::Write);
+    let ingested = match changes_write_records {
+        true => database.change_files(Cf::Write, ingest),
+        false => ingest(),
+    };
+
+    // RocksDB also reads its own SSTs, to find the level for the new ones.
+    ingested.inspect_err(|error| database.record_corruption(error))
 }
 
 pub(crate) fn create(
@@ -159,7 +167,7 @@ fn in_scratch_database<T>(
             let handle = handle.expect("opened with it");
             // Files of different column families may overlap, so they cannot be ingested together.
             for file in files {
-                take(&db, &handle, std::slice::from_ref(file), verify)?;
+                take(&db, &[(&handle, file.as_path())], verify)?;
             }
             read(&db).map_err(|error| from_rocks(&error))
         });
@@ -169,40 +177,44 @@ fn in_scratch_database<T>(
     result
 }
 
-fn take(db: &Db, cf: &CfHandle<'_>, files: &[PathBuf], verify: Verify) -> Result<()> {
+fn take(db: &Db, files: &[(&CfHandle<'_>, &Path)], verify: Verify) -> Result<()> {
     if files.is_empty() {
         return Ok(());
     }
     // RocksDB moves or copies the files. Here it moves a hard link to each.
-    let links: Vec<PathBuf> = files
+    let links: Vec<(&CfHandle<'_>, PathBuf)> = files
         .iter()
-        .map(|path| with_suffix(path, INGEST_LINK_SUFFIX))
+        .map(|(cf, path)| (*cf, with_suffix(path, INGEST_LINK_SUFFIX)))
         .collect();
-    let linked = files.iter().zip(&links).try_for_each(|(path, link)| {
-        Obsolete::IngestLink.remove(link)?;
+    let linked = files
+        .iter()
+        .zip(&links)
+        .try_for_each(|((_, path), (_, link))| {
+            Obsolete::IngestLink.remove(link)?;
 
-        match fs::hard_link(path, link) {
-            // The file system may not support hard links.
-            Err(error) if error.kind() != ErrorKind::NotFound => fs::copy(path, link).map(drop),
-            linked => linked,
-        }
-    });
+            match fs::hard_link(path, link) {
+                // The file system may not support hard links.
+                Err(error) if error.kind() != ErrorKind::NotFound => fs::copy(path, link).map(drop),
+                linked => linked,
+            }
+        });
     let ingested = linked
         .map_err(|error| {
-            let text = format!("{}: {error}", files[0].display());
+            let (_, first_path) = files[0];
+            let text = format!("{}: {error}", first_path.display());
             match error.kind() {
                 ErrorKind::StorageFull => Error::NoSpace(text),
                 _ => Error::Io(text),
             }
         })
-        .and_then(|()| ffi::ingest(db, cf, &links, verify))
+        .and_then(|()| ffi::ingest(db, &links, verify))
         .map_err(|error| match error {
             // The footer has no checksum, so a damaged one looks like an unsupported format.
             Error::Engine(text) if text.starts_with("Not implemented") => Error::Corruption(text),
             error => error,
         });
     // The links were moved, unless the ingestion failed.
-    for link in &links {
+    for (_, link) in &links {
         let _ = Obsolete::IngestLink.remove(link);
     }
     ingested
@@ -212,4 +224,45 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_traits::{KvEngine as _, WriteBatch as _, WriteOptions};
+
+    use super::*;
+    use crate::{Config, RocksEngine};
+
+    /// A file with the sequence number 0 would be visible to every snapshot, also to one that was
+    /// taken during the ingest and misses the other file.
+    #[test]
+    fn files_of_two_column_families_are_newer_than_every_earlier_snapshot() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path().join("db"), &Config::default()).unwrap();
+
+        let mut batch = engine.write_batch();
+        batch.put(Cf::Raft, b"state", b"");
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+        let create_file = |cf: Cf| {
+            let path = directory.path().join(cf.name());
+            let mut writer = engine.create_file(cf, &path, Compression::Lz4).unwrap();
+            writer.put(b"key", b"value").unwrap();
+            writer.finish().unwrap();
+            path
+        };
+        let values = create_file(Cf::Default);
+        let records = create_file(Cf::Write);
+
+        let db = engine.database.db();
+        let sequence_before = db.latest_sequence_number();
+
+        let files = [
+            (Cf::Default, values.as_path()),
+            (Cf::Write, records.as_path()),
+        ];
+        engine.ingest_atomically(&files).unwrap();
+
+        assert!(db.latest_sequence_number() > sequence_before);
+    }
 }

@@ -1,4 +1,4 @@
-//! The calls of RocksDB's C API that the binding does not wrap.
+//! The calls of RocksDB's C API that the binding does not wrap, and that of `ingest.cc`.
 //!
 //! Every function borrows the database and the column family, so their pointers are valid during
 //! the call. RocksDB keeps no pointer to an argument, unless a comment says so.
@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::ptr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +21,7 @@ use runtime::Priority;
 use crate::corruption::CorruptFiles;
 use crate::database::Db;
 use crate::error::from_message;
+use crate::owned::CfHandle;
 
 /// The flag of a size approximation that selects the memtables.
 const INCLUDE_MEMTABLES: u8 = 1;
@@ -97,48 +98,46 @@ pub(crate) enum Verify {
     OnRead,
 }
 
-/// Moves external SSTs into a column family.
-pub(crate) fn ingest(
-    db: &Db,
-    cf: &impl AsColumnFamilyRef,
-    files: &[impl AsRef<Path>],
-    verify: Verify,
-) -> Result<()> {
-    let paths = c_strings(files)?;
-    let pointers: Vec<_> = paths.iter().map(|path| path.as_ptr()).collect();
-    let verifies = u8::from(verify == Verify::BeforeIngest);
+/// It mirrors the struct of the same name in `ingest.cc`.
+#[repr(C)]
+struct ExternalFile {
+    cf: *mut sys::rocksdb_column_family_handle_t,
+    path: *const c_char,
+}
 
-    // SAFETY: the call has no precondition.
-    let options = unsafe { sys::rocksdb_ingestexternalfileoptions_create() };
-    // SAFETY: `options` is valid until it is destroyed below.
-    unsafe { sys::rocksdb_ingestexternalfileoptions_set_move_files(options, u8::from(true)) };
-    // SAFETY: as above.
-    unsafe {
-        sys::rocksdb_ingestexternalfileoptions_set_verify_checksums_before_ingest(
-            options, verifies,
-        );
+unsafe extern "C" {
+    fn engine_rocks_ingest(
+        db: *mut sys::rocksdb_t,
+        files: *const ExternalFile,
+        count: usize,
+        verifies_checksums: bool,
+        error: *mut *mut c_char,
+    );
+}
+
+/// Moves external SSTs into their column families, atomically.
+pub(crate) fn ingest(db: &Db, files: &[(&CfHandle<'_>, PathBuf)], verify: Verify) -> Result<()> {
+    let paths: Vec<&PathBuf> = files.iter().map(|(_, path)| path).collect();
+    let paths = c_strings(&paths)?;
+
+    let mut external_files = Vec::with_capacity(files.len());
+    for ((cf, _), path) in files.iter().zip(&paths) {
+        external_files.push(ExternalFile {
+            cf: cf.inner(),
+            path: path.as_ptr(),
+        });
     }
 
-    // By default the index and the filter of each file enter the block cache, where those of a
-    // bulk load would displace blocks that are in use.
-    // SAFETY: as above.
-    unsafe { sys::rocksdb_ingestexternalfileoptions_set_fill_cache(options, u8::from(false)) };
-
-    // SAFETY: `pointers` has the given length, and `paths` keeps its strings alive.
-    let ingested = checked(|error| unsafe {
-        sys::rocksdb_ingest_external_file_cf(
+    // SAFETY: `external_files` has the given length, and `paths` keeps its strings alive.
+    checked(|error| unsafe {
+        engine_rocks_ingest(
             raw(db),
-            cf.inner(),
-            pointers.as_ptr(),
-            pointers.len(),
-            options,
+            external_files.as_ptr(),
+            external_files.len(),
+            verify == Verify::BeforeIngest,
             error,
         );
-    });
-
-    // SAFETY: `options` is not used again.
-    unsafe { sys::rocksdb_ingestexternalfileoptions_destroy(options) };
-    ingested
+    })
 }
 
 /// Compacts the named SSTs, and the older ones that they overlap, into `output_level`.

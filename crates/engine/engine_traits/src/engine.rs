@@ -285,13 +285,25 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// [`Error::Io`] if the file cannot be read; [`Error::Corruption`] if it is malformed.
     fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()>;
 
-    /// Ingests the entries of `files` into `cf` durably, as if they were written now. The files
-    /// must not overlap, and are left in place. Their checksums are verified first.
+    /// Ingests the entries of each file into its column family durably, as if they were written
+    /// now in one batch: a snapshot has all of them or none, and so does the engine after a crash.
+    /// Where files overlap, the later one wins. They are left in place, and their checksums are
+    /// verified first.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read, [`Error::Corruption`] if it is malformed, and the
-    /// errors of [`KvEngine::write`]. After an error, some files may have been ingested.
-    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()>;
+    /// errors of [`KvEngine::write`].
+    fn ingest_atomically(&self, files: &[(Cf, &Path)]) -> Result<()>;
+
+    /// Like [`ingest_atomically`](Self::ingest_atomically), for the files of one column family.
+    ///
+    /// # Errors
+    /// The errors of [`KvEngine::ingest_atomically`].
+    fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
+        let files: Vec<(Cf, &Path)> = files.iter().map(|path| (cf, path.as_path())).collect();
+
+        self.ingest_atomically(&files)
+    }
 
     /// Returns whether all entries of `files` lie in `[start, end)`, without ingesting them. It
     /// also verifies their checksums.

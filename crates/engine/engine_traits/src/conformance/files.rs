@@ -34,6 +34,7 @@ pub(super) fn run<E: KvEngine>(make: &impl Fn() -> E) {
         entries_move(make, cf);
     }
     invalid_files_are_rejected(&make());
+    column_families_get_all_files_or_none(&make());
     for compression in [Compression::Lz4, Compression::Snappy, Compression::Zstd(0)] {
         file_is_written_and_read_by_entry(&make(), compression);
     }
@@ -137,4 +138,40 @@ fn invalid_files_are_rejected<E: KvEngine>(engine: &E) {
     engine.files_lie_within(&broken, b"", b"z").unwrap_err();
     engine.ingest(Cf::Default, &broken).unwrap_err();
     assert_eq!(scan_all(engine, Cf::Default), before);
+}
+
+fn column_families_get_all_files_or_none<E: KvEngine>(engine: &E) {
+    let dir = TempDir::new("atomic");
+    let create_file = |cf: Cf, value: &str| {
+        let path = dir.0.join(value);
+        let mut writer = engine.create_file(cf, &path, Compression::Lz4).unwrap();
+        writer.put(b"key", value.as_bytes()).unwrap();
+        writer.finish().unwrap();
+        path
+    };
+    let older = create_file(Cf::Default, "older");
+    let newer = create_file(Cf::Default, "newer");
+    let record = create_file(Cf::Write, "record");
+
+    let broken = dir.0.join("broken");
+    fs::write(&broken, b"these are no entries").unwrap();
+
+    let files = [
+        (Cf::Default, older.as_path()),
+        (Cf::Write, broken.as_path()),
+    ];
+    engine.ingest_atomically(&files).unwrap_err();
+    assert_eq!(scan_all(engine, Cf::Default), []);
+
+    let files = [
+        (Cf::Default, older.as_path()),
+        (Cf::Write, record.as_path()),
+        (Cf::Default, newer.as_path()),
+    ];
+    engine.ingest_atomically(&files).unwrap();
+
+    for (cf, value) in [(Cf::Default, "newer"), (Cf::Write, "record")] {
+        let entry: Entry = (b"key".to_vec(), value.into());
+        assert_eq!(scan_all(engine, cf), [entry]);
+    }
 }

@@ -11,6 +11,8 @@
 //! Whether the entry is rejected depends only on the region's state. A replica that cannot ingest
 //! an accepted entry stops before it (`peer/ingest`).
 
+use std::path::{Path, PathBuf};
+
 use engine_traits::{Cf, KvEngine};
 use fail::fail_point;
 use kv::region_error;
@@ -87,12 +89,11 @@ impl Apply {
     ) -> Result<Outcome> {
         let ssts = command.get_requests().iter();
         let ids = ssts.map(|it| check_sst(self.region(), it.get_ingest_sst().get_sst()));
-        let mut ids: Vec<SstId> = match ids.collect() {
+        let ids: Vec<SstId> = match ids.collect() {
             Ok(ids) => ids,
             Err(error) => return Ok(Outcome::Rejected(error)),
         };
-        // No reader may find a write record without its value.
-        ids.sort_by_key(|id| id.cf() != Cf::Default);
+
         let missing = |what: String| {
             fail_point!("raftstore_missing_sst_skipped", |_| Outcome::Done);
             Outcome::IngestStalled(IngestStall::MissingSst(what))
@@ -104,16 +105,23 @@ impl Apply {
             return Ok(missing(format!("{id} does not exist")));
         }
 
-        // One latch covers all files, so that no local writer separates a record from its value.
         let range = snapshot::data_range(self.region());
         let _latch = engine.range_latches().latch(&[range]);
 
-        // The files may overlap, so each needs a call of its own.
-        let ingest = |id: &SstId| engine.ingest(id.cf(), &[staged.path(id)]);
-        match engine
+        let paths: Vec<PathBuf> = ids.iter().map(|id| staged.path(id)).collect();
+        let files: Vec<(Cf, &Path)> = ids
+            .iter()
+            .zip(&paths)
+            .map(|(id, path)| (id.cf(), path.as_path()))
+            .collect();
+
+        // No reader may find a write record without its value. Nor may it find a long value without
+        // its record, which counts as a raw pair under API V1.
+        let ingested = engine
             .sync_wal()
-            .and_then(|()| ids.iter().try_for_each(ingest))
-        {
+            .and_then(|()| engine.ingest_atomically(&files));
+
+        match ingested {
             Ok(()) => Ok(Outcome::Ingested(ids)),
             Err(engine_traits::Error::NoSpace(_)) => {
                 Ok(Outcome::IngestStalled(IngestStall::DiskFull))
