@@ -11,17 +11,14 @@ use futures::future::Either;
 use kv::{Engine, MeteredRead, Snapshot};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
-use mvcc::{Direction, user_key_in};
+use mvcc::Direction;
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
 
 use super::view::RawView;
 use super::{RawKvPair, format, raw_cf};
 use crate::limits::{ReadBudget, request_bytes};
-use crate::range_deletion::Layout;
 use crate::reads::yield_now;
-use crate::txn::ingest_gate::IngestMark;
-use crate::txn::range_deletions::not_proposed;
 use crate::{Error, Result, Storage, metrics, statistics};
 
 /// Number of keys or ranges to look up before yielding to other tasks of the pool.
@@ -205,7 +202,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ) -> Option<Vec<RawKvPair>> {
         const KIND: CommandKind = CommandKind::RawScan;
 
-        if !(1..=INLINE_PAIRS_MAX).contains(&request.limit) || needs_confirmation::<F>(ctx) {
+        if !(1..=INLINE_PAIRS_MAX).contains(&request.limit) {
             return None;
         }
 
@@ -216,14 +213,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         self.check_raw_range(KIND, ctx, lower, upper).ok()?;
         let cf = raw_cf::<F>(cf).ok()?;
 
-        let ingest_mark = self.ingest_gate().mark();
         let snapshot = self
             .engine
             .memory_snapshot(ctx, TimeStamp::zero(), None)?
             .ok()?;
-        if self.may_show_half_an_ingest(ctx.get_region_id(), ingest_mark) {
-            return None;
-        }
 
         let view = self.raw_view(&snapshot, cf, !ctx.get_not_fill_cache());
 
@@ -281,12 +274,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 return Ok(pairs);
             }
             let fill_cache = !ctx.get_not_fill_cache();
-            let region_id = ctx.get_region_id();
-            let follower_ctx = needs_confirmation::<F>(&ctx).then(|| ctx.clone());
-
-            let ingest_mark = this.ingest_gate().mark();
             let snapshot = this.raw_snapshot(ctx, &tracker).await?;
-            let is_during_ingest = this.may_show_half_an_ingest(region_id, ingest_mark);
 
             let view = this.raw_view(&snapshot, cf, fill_cache);
             let mut budget = this.read_budget();
@@ -297,58 +285,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 collect(&view, request, &mut budget, &mut pairs).await?;
             }
 
-            if is_during_ingest && pairs.iter().any(may_be_long_value) {
-                return Err(not_proposed(region_id, "an ingest is in progress"));
-            }
-            if let Some(ctx) = follower_ctx
-                && pairs.iter().any(may_be_long_value)
-            {
-                this.confirm_raw(ctx, cf, &pairs, &tracker).await?;
-            }
-
             report::<F>(&snapshot, &pairs);
             Ok(pairs)
         })
-    }
-
-    /// Fails unless the pairs that may be long values are still raw pairs in a second snapshot.
-    ///
-    /// An ingest that the first snapshot has seen in part was committed by then. The second one
-    /// waits until this replica has applied every committed entry, so it has the write records.
-    async fn confirm_raw(
-        &self,
-        mut ctx: Context,
-        cf: Cf,
-        pairs: &[RawKvPair],
-        tracker: &TrackerHandle,
-    ) -> Result<()> {
-        let region_id = ctx.get_region_id();
-        ctx.set_stale_read(false);
-        ctx.set_replica_read(true);
-
-        let snapshot = self.raw_snapshot(ctx, tracker).await?;
-
-        for (index, pair) in pairs.iter().enumerate() {
-            if index % YIELD_LOOKUPS == YIELD_LOOKUPS - 1 {
-                yield_now().await;
-            }
-
-            let (key, _) = pair;
-            let view = self.raw_view(&snapshot, cf, false);
-            if may_be_long_value(pair) && view.get_with(key, |_| ())?.is_none() {
-                return Err(not_proposed(
-                    region_id,
-                    "the range has changed during the scan",
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether a snapshot that was taken since `mark` may have the long values of an ingest
-    /// without their write records. Only under API V1 would a raw scan find those.
-    fn may_show_half_an_ingest(&self, region_id: u64, mark: IngestMark) -> bool {
-        Layout::of(F::TAG) == Layout::Mixed && self.ingest_gate().may_have_ingested(region_id, mark)
     }
 
     /// A snapshot for a read without a timestamp.
@@ -371,16 +310,6 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let now_secs = format::now_secs::<F>(self.scheduler.clock());
         RawView::new(snapshot, cf, now_secs, fill_cache)
     }
-}
-
-/// Returns whether a scan of API V1 may run on a follower. Only the leader's ingests pass the
-/// [gate](crate::txn::ingest_gate), so such a scan must find out by itself that it has met one.
-fn needs_confirmation<F: KvFormat>(ctx: &Context) -> bool {
-    Layout::of(F::TAG) == Layout::Mixed && (ctx.get_replica_read() || ctx.get_stale_read())
-}
-
-fn may_be_long_value((key, _): &RawKvPair) -> bool {
-    user_key_in(Cf::Default, key).is_some()
 }
 
 /// Adds the pairs of one range.

@@ -1,4 +1,4 @@
-//! Keeps SST ingests apart from the range deletions and raw scans of API V1, within a region.
+//! Keeps SST ingests apart from the range deletions of API V1, within a region.
 //!
 //! Such a deletion reads its range to spare the keys of the other kind, and then writes range
 //! tombstones between them. An ingest passes no latch and no check of
@@ -7,13 +7,9 @@
 //!
 //! Whichever of the two comes second is rejected, and its client repeats it. The region id is
 //! enough to tell a conflict, because a split or a merge in between rejects the deletion's write.
-//!
-//! An ingest also adds its long values before their write records, and in between they look like
-//! raw pairs. So a raw scan asks whether its snapshot may have been taken during an ingest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -32,19 +28,9 @@ struct InFlight {
 
 /// The ingests and range deletions that are in flight on a store. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct IngestGate(Arc<Shared>);
-
-#[derive(Debug, Default)]
-struct Shared {
-    regions: Mutex<BTreeMap<u64, InFlight>>,
-    /// These counts change only under the lock, and spare a scan that lock on an idle store.
-    admitted_ingests: AtomicU64,
-    finished_ingests: AtomicU64,
+pub struct IngestGate {
+    regions: Arc<Mutex<BTreeMap<u64, InFlight>>>,
 }
-
-/// The number of ingests that had finished at some time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct IngestMark(u64);
 
 /// Keeps the other kind of writer out of a region until it is dropped.
 #[derive(Debug)]
@@ -66,25 +52,8 @@ impl IngestGate {
         self.admit(region_id, Writer::RangeDeletion)
     }
 
-    /// Returns a mark, which a reader takes before its snapshot.
-    pub(crate) fn mark(&self) -> IngestMark {
-        IngestMark(self.0.finished_ingests.load(Ordering::SeqCst))
-    }
-
-    /// Returns whether an ingest may have been in flight in the region at any time since `mark`.
-    pub(crate) fn may_have_ingested(&self, region_id: u64, mark: IngestMark) -> bool {
-        if self.0.admitted_ingests.load(Ordering::SeqCst) == mark.0 {
-            return false;
-        }
-
-        let regions = self.0.regions.lock();
-        let writer = regions.get(&region_id).map(|in_flight| in_flight.writer);
-
-        writer == Some(Writer::Ingest) || self.mark().0 != mark.0
-    }
-
     fn admit(&self, region_id: u64, writer: Writer) -> Option<IngestGatePass> {
-        let mut regions = self.0.regions.lock();
+        let mut regions = self.regions.lock();
 
         let in_flight = regions
             .entry(region_id)
@@ -94,9 +63,6 @@ impl IngestGate {
         }
 
         in_flight.count += 1;
-        if writer == Writer::Ingest {
-            self.0.admitted_ingests.fetch_add(1, Ordering::SeqCst);
-        }
 
         Some(IngestGatePass {
             gate: self.clone(),
@@ -107,17 +73,13 @@ impl IngestGate {
 
 impl Drop for IngestGatePass {
     fn drop(&mut self) {
-        let shared = &self.gate.0;
-        let mut regions = shared.regions.lock();
+        let mut regions = self.gate.regions.lock();
 
         let in_flight = regions
             .get_mut(&self.region_id)
             .expect("the pass is counted");
         in_flight.count -= 1;
 
-        if in_flight.writer == Writer::Ingest {
-            shared.finished_ingests.fetch_add(1, Ordering::SeqCst);
-        }
         if in_flight.count == 0 {
             regions.remove(&self.region_id);
         }
@@ -142,20 +104,5 @@ mod tests {
         drop(second);
         let _ingest = gate.admit_ingest(1).unwrap();
         assert!(gate.admit_range_deletion(1).is_none());
-    }
-
-    #[test]
-    fn reader_learns_of_an_ingest_that_has_overlapped_its_snapshot() {
-        let gate = IngestGate::default();
-        let before = gate.mark();
-        assert!(!gate.may_have_ingested(1, before));
-
-        let ingest = gate.admit_ingest(1).unwrap();
-        assert!(gate.may_have_ingested(1, before));
-        assert!(!gate.may_have_ingested(2, before));
-
-        drop(ingest);
-        assert!(gate.may_have_ingested(1, before));
-        assert!(!gate.may_have_ingested(1, gate.mark()));
     }
 }

@@ -395,36 +395,6 @@ fn range_deletions_are_rejected_while_an_ingest_is_in_flight() {
     assert!(raw_pairs(&world, Cf::Default, false).is_empty());
 }
 
-#[test_case(1; "inline")]
-#[test_case(100; "in the read pool")]
-fn raw_scan_returns_no_long_value_whose_record_is_still_being_ingested(limit: usize) {
-    let world = World::new(1);
-    let scan = || {
-        let request = RawScanRequest {
-            limit,
-            ..RawScanRequest::default()
-        };
-        let cf = Cf::Default.to_string();
-
-        world.run(
-            world
-                .storage
-                .raw_scan(world.context(), cf, request, tracker()),
-        )
-    };
-    raw_put(&world, Cf::Default, b"raw").unwrap();
-
-    let region_id = world.context().get_region_id();
-    let _ingest = world.storage.ingest_gate().admit_ingest(region_id).unwrap();
-    assert_eq!(scan().unwrap().len(), 1);
-
-    let version = Key::from_raw(b"k").append_ts(START_TS.into());
-    world.put(Cf::Default, &version, &LONG_VALUE);
-
-    let is_retried = errorpb::Error::has_proposal_in_merging_mode;
-    assert!(!has_succeeded(scan(), is_retried));
-}
-
 #[test]
 fn range_in_which_the_kinds_alternate_too_often_is_rejected_whole() {
     const KEYS: u32 = 50_010;

@@ -7,7 +7,6 @@ mod async_commit;
 mod delete_range;
 mod flashback;
 mod flow_control;
-mod follower_scans;
 mod get_runs;
 mod golden;
 mod harness;
