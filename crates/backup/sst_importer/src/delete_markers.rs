@@ -7,7 +7,8 @@
 //! A lock or rollback record counts as a marker if its last-change pointer leads past the version:
 //! readers follow the pointer until GC has collected that record.
 //!
-//! The check does not depend on the safe point, which may pass a marker before the ingest.
+//! The check does not depend on the safe point, which may pass a marker before the ingest. If a
+//! client deletes a key after the check, GC keeps that marker for as long as the file is staged.
 
 use std::path::Path;
 

@@ -97,7 +97,9 @@ pub fn start_gc<E: KvEngine, F: KvFormat>(store: &StoreContext<'_, E>) -> kv::Re
     let engine = store.regions.kv_engine().clone();
     let worker = if let Some(kinds) = data::<F>() {
         let data = (store.identity.region.get_id(), kinds);
-        let collector = Collector::new(engine, safe_point, settings, data, runtime);
+        let regions = store.regions.clone();
+        let collector = Collector::new(engine, safe_point, settings, data, runtime)
+            .with_staged_ranges(Arc::new(move || regions.staged_ranges()));
 
         let pd = store.dyn_pd();
         let format = store.config.storage.format();

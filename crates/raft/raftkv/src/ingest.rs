@@ -1,9 +1,10 @@
 //! What bulk imports and backups need of a store: SST ingest, and its replicas in key order.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use engine_traits::KvEngine;
+use engine_traits::{EngineRange, KvEngine};
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
@@ -11,7 +12,7 @@ use kv::{Result, region_error};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
 use kvproto::metapb::Region;
-use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext, states};
+use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext, SstId, states};
 use runtime::Instant;
 use txn_types::KeyRange;
 
@@ -128,6 +129,31 @@ impl<E: KvEngine> RaftEngine<E> {
         if let Some(staged) = self.inner.meta.staged_ssts() {
             staged.sweep(self.inner.clock.now(), epoch_of);
         }
+    }
+
+    /// Returns the data ranges of the regions for which this store has staged SSTs.
+    #[must_use]
+    pub fn staged_ranges(&self) -> Vec<EngineRange> {
+        let Some(staged) = self.inner.meta.staged_ssts() else {
+            return Vec::new();
+        };
+        let region_ids: BTreeSet<u64> = staged.list().iter().map(SstId::region_id).collect();
+
+        let mut ranges = Vec::new();
+        for region_id in region_ids {
+            // A store that starts or stops has no views of its regions, so this reads the engine.
+            let region = match states::region_state(&self.inner.engine, region_id) {
+                Ok(Some(mut state)) => state.take_region(),
+                Ok(None) => continue,
+                // The region may have any range, and the default one covers all keys.
+                Err(_) => Region::default(),
+            };
+
+            let start = keys::data_key(region.get_start_key());
+            let end = keys::data_end_key(region.get_end_key());
+            ranges.push(start..end);
+        }
+        ranges
     }
 
     /// Stops the splits by size until `time`, or resumes them.

@@ -58,6 +58,12 @@ impl SstId {
         })
     }
 
+    /// Returns the region for which the file is staged.
+    #[must_use]
+    pub fn region_id(&self) -> u64 {
+        self.region_id
+    }
+
     /// Returns the column family, which is `default` or `write`.
     #[must_use]
     pub fn cf(&self) -> Cf {

@@ -15,6 +15,7 @@ mod pass;
 mod progress;
 mod raw;
 mod removed_values;
+mod staged;
 mod tracked_range;
 
 pub use collector::{Collector, Settings};
@@ -25,3 +26,4 @@ pub use filter::{raw_filter, write_filter};
 pub use hash::{Horizon, hash_live_data};
 pub use pass::{Data, Pass, ScannedRange, Step, Totals};
 pub use raw::RawDecision;
+pub use staged::ListStagedRanges;

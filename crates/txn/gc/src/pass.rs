@@ -29,6 +29,7 @@ use crate::decision::{self, Decision, VersionAction};
 use crate::progress::NextDue;
 use crate::raw::RawDecision;
 use crate::removed_values::RemovedValues;
+use crate::staged::{ListStagedRanges, StagedRanges};
 use crate::tracked_range::FutureGarbage;
 
 /// Bytes of deletions after which a step ends, in the middle of a key if need be.
@@ -157,6 +158,7 @@ pub struct Pass<E> {
     end: Vec<u8>,
     current: Option<Current>,
     replacements: ReplacementWatch,
+    staged_ranges: StagedRanges,
     open_range: OpenRange,
     /// Entries after which a range is closed.
     range_entries: u64,
@@ -182,6 +184,7 @@ impl<E: KvEngine> Pass<E> {
         };
         Pass {
             replacements: engine.range_latches().watch(),
+            staged_ranges: StagedRanges::default(),
             engine,
             data,
             safe_points,
@@ -207,6 +210,13 @@ impl<E: KvEngine> Pass<E> {
         self.next.clone_from(&range.start);
         self.open_range.start = range.start;
         self.end = range.end;
+        self
+    }
+
+    /// Keeps the tombstones in the ranges for which the store has staged SSTs.
+    #[must_use]
+    pub fn with_staged_ranges(mut self, list: ListStagedRanges) -> Self {
+        self.staged_ranges = StagedRanges::new(list);
         self
     }
 
@@ -248,6 +258,7 @@ impl<E: KvEngine> Pass<E> {
         // Of the reads before the pause, only those of the current key still matter.
         let replaced = self.replacements.take_replaced();
         self.abandon_current_if_in(&replaced);
+        self.staged_ranges.begin_step();
 
         let mut opts = IterOptions::between(self.next.clone(), self.end.clone());
         opts.fill_cache = false;
@@ -327,11 +338,22 @@ impl<E: KvEngine> Pass<E> {
 
     /// Queues the tombstone for deletion. No older version of the key is left when it is deleted.
     fn end_key(&mut self, gone: &mut Vec<Garbage>) {
-        if let Some(current) = self.current.take()
-            && !current.unreadable
-            && !current.is_replaced
-        {
-            gone.extend(current.tombstone);
+        let Some(current) = self.current.take() else {
+            return;
+        };
+        if current.unreadable || current.is_replaced {
+            return;
+        }
+        let Some(tombstone) = current.tombstone else {
+            return;
+        };
+
+        if self.staged_ranges.contains(&tombstone.record) {
+            // A discarded SST causes no write, so nothing else would make a later pass due.
+            let ts = Key::decode_ts_from(&tombstone.record).unwrap_or_default();
+            self.next_due.note(current.prefix, ts);
+        } else {
+            gone.push(tombstone);
         }
     }
 

@@ -33,6 +33,7 @@ use txn_types::TimeStamp;
 use crate::compaction::{BATCH_BYTES, CompactionBatch};
 use crate::pass::{Data, Pass, ScannedRange, Totals};
 use crate::progress::{NextDue, Progress};
+use crate::staged::ListStagedRanges;
 use crate::tracked_range::TrackedRange;
 use crate::{Config, metrics};
 
@@ -154,6 +155,8 @@ pub struct Collector<E> {
     /// The region that all the data belongs to.
     region: u64,
     data: Vec<Data>,
+    /// `None` for a store that stages no SSTs.
+    list_staged_ranges: Option<ListStagedRanges>,
     runtime: Runtime,
     /// The safe points of the last completed full pass.
     collected: SafePoints,
@@ -184,6 +187,7 @@ impl<E: KvEngine> Collector<E> {
             settings,
             region,
             data: data.to_vec(),
+            list_staged_ranges: None,
             runtime: runtime.clone(),
             collected: SafePoints::default(),
             last_pass: None,
@@ -196,6 +200,13 @@ impl<E: KvEngine> Collector<E> {
             collector.restore(progress);
         }
         collector
+    }
+
+    /// Keeps the tombstones in the ranges for which the store has staged SSTs.
+    #[must_use]
+    pub fn with_staged_ranges(mut self, list: ListStagedRanges) -> Self {
+        self.list_staged_ranges = Some(list);
+        self
     }
 
     /// Restores the progress from before a restart. Nothing has been written since the engine was
@@ -312,6 +323,15 @@ impl<E: KvEngine> Collector<E> {
         self.runtime.clock.unix_millis() / 1000
     }
 
+    fn new_pass(&self, data: Data, points: &SafePoints) -> Pass<E> {
+        let pass = Pass::by_keyspace(self.engine.clone(), data, points.clone(), self.now_secs());
+
+        match &self.list_staged_ranges {
+            Some(list) => pass.with_staged_ranges(list.clone()),
+            None => pass,
+        }
+    }
+
     /// Runs one full pass. On shutdown it ends early, without recording progress.
     async fn collect(&mut self, stop: &Shutdown) -> engine_traits::Result<()> {
         let begun = self.runtime.clock.now();
@@ -328,8 +348,7 @@ impl<E: KvEngine> Collector<E> {
 
         let mut all = Totals::default();
         for data in self.data.clone() {
-            let now = self.now_secs();
-            let mut pass = Pass::by_keyspace(self.engine.clone(), data, points.clone(), now);
+            let mut pass = self.new_pass(data, &points);
             if !self.run_pass(&mut pass, data, stop).await? {
                 return Ok(());
             }
@@ -428,8 +447,7 @@ impl<E: KvEngine> Collector<E> {
             return Ok(None);
         }
         let data = tracked.data;
-        let pass = Pass::by_keyspace(self.engine.clone(), data, points.clone(), self.now_secs());
-        let mut pass = pass.over(tracked.range.clone());
+        let mut pass = self.new_pass(data, points).over(tracked.range.clone());
         self.run_pass(&mut pass, data, stop).await?;
         Ok(Some(pass.totals()))
     }

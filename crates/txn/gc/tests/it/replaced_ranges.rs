@@ -202,3 +202,22 @@ fn pass_skips_only_the_range_that_is_being_replaced() {
 
     assert_eq!(commit_timestamps(&engine), [15, 25, 20, 35]);
 }
+
+#[test]
+fn tombstone_stays_while_an_sst_is_staged_for_its_range() {
+    let engine = MemEngine::new();
+    commit(&engine, "a", 10, Put);
+    commit(&engine, "a", 20, Delete);
+    commit(&engine, "x", 30, Delete);
+
+    let staged_range = keys::data_key(b"a")..keys::data_key(b"b");
+    let list: gc::ListStagedRanges = Arc::new(move || vec![staged_range.clone()]);
+    let mut pass = new_pass(&engine).with_staged_ranges(list);
+    while !pass.step(1).unwrap().is_done {}
+
+    assert_eq!(commit_timestamps(&engine), [20]);
+    assert_eq!(pass.next_due(), TimeStamp::new(20));
+
+    finish(new_pass(&engine));
+    assert!(commit_timestamps(&engine).is_empty());
+}

@@ -46,6 +46,21 @@ async fn row_is_not_restored_below_its_delete_marker() {
 }
 
 #[tokio::test]
+async fn row_that_is_deleted_between_staging_and_ingest_stays_deleted() {
+    let store = Store::start("[gc]\npoll-interval = '100ms'").await;
+    let backup_ts = clients::write(&store.client, &[("k", "backed up")]).await;
+    let backup = store.stage(backup_ts, vec![pair("k", "backed up")]).await;
+
+    clients::delete(&store.client, "k").await;
+    advance_safe_point(&store.client).await;
+    until_logged(&store.server, "garbage collected").await;
+
+    store.ingest(&backup.unwrap()).await;
+
+    assert_eq!(store.read("k").await, None);
+}
+
+#[tokio::test]
 async fn ingest_during_the_pause_of_a_gc_pass_revives_no_row() {
     // The pass pauses for about two seconds after it has deleted one version.
     let config = "[gc]\npoll-interval = '100ms'\nbatch-keys = 1\nmax-write-bytes-per-sec = '10B'";
