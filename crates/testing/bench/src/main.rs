@@ -182,6 +182,11 @@ fn run_growth_test(flags: &Flags) -> anyhow::Result<()> {
     bench::kill_children_on_signal().context("failed to install signal handlers")?;
     let progress = Progress::of_stderr();
 
+    let settings = growth::Settings {
+        scale,
+        ..growth::Settings::DEFAULT
+    };
+
     let mut results = Vec::new();
     let mut failures = Vec::new();
     for (index, row) in rows.iter().enumerate() {
@@ -192,7 +197,7 @@ fn run_growth_test(flags: &Flags) -> anyhow::Result<()> {
             row.about
         ));
 
-        match growth::measure(row, scale, progress) {
+        match growth::measure(row, settings, progress) {
             Ok(result) => {
                 if result.is_missed() {
                     failures.push(format!("{} misses the goal", row.name));

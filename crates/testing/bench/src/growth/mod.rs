@@ -9,6 +9,7 @@ mod site;
 mod verdict;
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::runtime::Runtime;
@@ -22,6 +23,29 @@ use crate::{Progress, procfs};
 
 /// The larger size of a row, as a multiple of the smaller.
 const FACTOR: usize = 10;
+
+/// The sizes and the precision of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// Multiplies the N of each row.
+    pub scale: f64,
+    /// How long the idle servers are measured before each job.
+    pub idle_window: Duration,
+}
+
+impl Settings {
+    /// The sizes of [`ROWS`].
+    pub const DEFAULT: Settings = Settings {
+        scale: 1.0,
+        idle_window: Duration::from_secs(1),
+    };
+
+    /// Only shows that a row works.
+    pub const SMOKE: Settings = Settings {
+        scale: 0.002,
+        idle_window: Duration::from_millis(10),
+    };
+}
 
 /// The results of one row.
 #[derive(Debug)]
@@ -49,23 +73,23 @@ impl RowResult {
     }
 }
 
-/// Measures a row, with its N multiplied by `scale`.
+/// Measures a row at both of its sizes.
 ///
 /// # Errors
 ///
 /// Fails if a server dies, or if a request fails without naming a limit.
-pub fn measure(row: &Row, scale: f64, progress: Progress) -> anyhow::Result<RowResult> {
+pub fn measure(row: &Row, settings: Settings, progress: Progress) -> anyhow::Result<RowResult> {
     procfs::raise_file_limit();
 
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build()?;
 
-    let size = ((row.size as f64 * scale).round() as usize).max(1);
+    let size = ((row.size as f64 * settings.scale).round() as usize).max(1);
     Ok(RowResult {
         name: row.name,
         size,
-        small: measure_size(&runtime, row, size, progress)?,
-        large: measure_size(&runtime, row, FACTOR * size, progress)?,
+        small: measure_size(&runtime, row, size, settings, progress)?,
+        large: measure_size(&runtime, row, FACTOR * size, settings, progress)?,
     })
 }
 
@@ -73,12 +97,13 @@ fn measure_size(
     runtime: &Runtime,
     row: &Row,
     size: usize,
+    settings: Settings,
     progress: Progress,
 ) -> anyhow::Result<Measurement> {
     let label = format!("{} at {size}", row.name);
     let work = async {
         let site = Site::start(row.job.servers()).await?;
-        site.measure(row.job, size).await
+        site.measure(row.job, size, settings.idle_window).await
     };
 
     let measured = progress.during(&label, || runtime.block_on(work), Measurement::summary);

@@ -16,8 +16,6 @@ use crate::target::{create_certificates, with_tls};
 const CONFIG: &str = "memory-usage-limit = '2GiB'\nlog-backup.max-flush-interval = '500ms'";
 const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
 
-/// How long the idle servers are measured.
-const IDLE_WINDOW: Duration = Duration::from_secs(1);
 /// The resolution of a process's CPU time.
 const TICK_SECONDS: f64 = 0.01;
 /// With fewer ticks, their rounding alone could change a ratio by more than a quarter.
@@ -107,13 +105,18 @@ impl Site {
     /// Measures the CPU time of the job, and the peak memory of the job and of its preparation.
     ///
     /// The memory cannot leave the preparation out, because the job reuses what that has freed.
-    pub(super) async fn measure(mut self, job: Job, size: usize) -> anyhow::Result<Measurement> {
+    pub(super) async fn measure(
+        mut self,
+        job: Job,
+        size: usize,
+        idle_window: Duration,
+    ) -> anyhow::Result<Measurement> {
         let pids = Vec::from_iter(self.servers.iter().map(TikvServer::pid));
         let process_count = pids.len() as f64;
 
         // The first window lets the work of the start end.
-        idle_cpu_share(&pids).await?;
-        let idle_share = idle_cpu_share(&pids).await?;
+        idle_cpu_share(&pids, idle_window).await?;
+        let idle_share = idle_cpu_share(&pids, idle_window).await?;
 
         let mut idle_bytes = 0;
         for &pid in &pids {
@@ -136,7 +139,7 @@ impl Site {
         }
 
         // The idle share is known to one tick for each process, and that error grows with the time.
-        let idle_windows = seconds / IDLE_WINDOW.as_secs_f64();
+        let idle_windows = seconds / idle_window.as_secs_f64();
         let cpu_noise = process_count * TICK_SECONDS * (TICKS_MIN + idle_windows);
 
         let peak_bytes: u64 = peaks.iter().map(PeakMemory::bytes).sum();
@@ -157,12 +160,12 @@ impl Site {
 }
 
 /// Returns the CPU seconds that idle processes use in a second.
-async fn idle_cpu_share(pids: &[u32]) -> anyhow::Result<f64> {
+async fn idle_cpu_share(pids: &[u32], window: Duration) -> anyhow::Result<f64> {
     let before = procfs::total_cpu_time(pids)?;
-    tokio::time::sleep(IDLE_WINDOW).await;
+    tokio::time::sleep(window).await;
     let used = procfs::total_cpu_time(pids)? - before;
 
-    Ok(used.div_duration_f64(IDLE_WINDOW))
+    Ok(used.div_duration_f64(window))
 }
 
 /// The only children that end during a job are runs of `tikv-ctl`.

@@ -1,14 +1,17 @@
-//! Runs each row of the growth test at a tiny size. Checks that it works, but not its ratios.
+//! Runs the rows of the growth test at a tiny size. Checks that they work, but not their ratios.
 
 use bench::Progress;
-use bench::growth::{self, ROWS};
+use bench::growth::{self, ROWS, Row, Settings};
 
-const SCALE: f64 = 0.002;
+/// These wait for seconds at any size. `careless_clients` of `integration_tests` runs them.
+fn is_slow(row: &Row) -> bool {
+    row.name.starts_with("unread-") || row.name == "etcd-lease-keys"
+}
 
 #[test]
-fn every_row_produces_a_result() {
-    for row in ROWS {
-        let result = growth::measure(row, SCALE, Progress::silent());
+fn rows_produce_results() {
+    for row in ROWS.iter().filter(|row| !is_slow(row)) {
+        let result = growth::measure(row, Settings::SMOKE, Progress::silent());
         let result = result.unwrap_or_else(|error| panic!("{}: {error:#}", row.name));
 
         assert!(growth::table(&[result]).contains(row.name));
