@@ -2,13 +2,19 @@
 
 use kvproto::kvrpcpb;
 use test_tools::requests;
+use txn_types::TimeStamp;
 
 use super::keyspace::{Keyspace, LOCK_TTL_MS};
 
 impl Keyspace {
     /// Builds a 1PC transaction on `key`.
     pub(crate) fn one_phase(&self, key: Vec<u8>) -> kvrpcpb::PrewriteRequest {
-        let start_ts = self.timestamp();
+        // A store falls back to 2PC if the commit timestamp would be one that ingests use.
+        let mut start_ts = self.timestamp();
+        while TimeStamp::new(start_ts + 1).is_reserved_for_ingest() {
+            start_ts = self.timestamp();
+        }
+
         let mut request = self.prewrite(vec![key], start_ts);
         request.set_try_one_pc(true);
         request.set_min_commit_ts(start_ts + 1);

@@ -1,6 +1,8 @@
 //! Reads concurrent with async commit and 1PC transactions.
 
-use concurrency_manager::{LockGuard, MemoryLock};
+use std::sync::Arc;
+
+use concurrency_manager::{LockGuard, MemoryLock, TsoView};
 use futures::FutureExt as _;
 use kvproto_core::kvrpcpb::{Context, PrewriteRequest};
 use storage::{Config, Error, PrewriteResult, Result, ScanOptions};
@@ -89,6 +91,10 @@ fn commit_at_the_timestamp_of_an_ingest_falls_back_to_two_phases() {
     for one_pc in [false, true] {
         let commit_ts_after_read = |read_ts: TimeStamp| {
             let world = World::new(1);
+            let tso_view = TsoView::new(ingest_ts.next(), None, &world.stepper.runtime());
+            let manager = world.storage.concurrency_manager();
+            manager.set_tso_view(Arc::new(tso_view));
+
             get(&world, world.context(), read_ts).unwrap();
 
             let written: PrewriteResult = world.run(world.send(request(10, one_pc))).unwrap();

@@ -135,8 +135,9 @@ impl<'a> CommitMode<'a> {
             }
 
             // An ingest at this timestamp would replace the write record. A higher one is no way
-            // out, because PD may still give this one to a reader that must see the commit.
-            if ts.is_reserved_for_ingest() {
+            // out, because PD may still give this one to a reader that must see the commit. A
+            // store without PD, such as an embedded one, has no ingests.
+            if tso_view.is_some() && ts.is_reserved_for_ingest() {
                 return None;
             }
 
