@@ -12,10 +12,12 @@ use tokio::time::Instant;
 const REJECTION_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// An error names a limit if it has one of these. "Exceeded" alone would match a timeout too.
-const LIMIT_WORDS: [&str; 9] = [
+const LIMIT_WORDS: [&str; 11] = [
     "limit",
     "max",
     "quota",
+    "more than",
+    "too long",
     "too large",
     "too_large",
     "toolarge",
