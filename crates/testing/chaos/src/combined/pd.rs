@@ -80,6 +80,12 @@ impl Pd {
         }
     }
 
+    /// Returns the address of the member that gets the next request.
+    pub(super) fn current_address(&self) -> SocketAddr {
+        let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
+        address
+    }
+
     async fn attempt<T>(
         &self,
         call: impl AsyncFnOnce(&PdClient, RequestHeader) -> anyhow::Result<T>,
@@ -262,7 +268,7 @@ impl Pd {
 
     /// Sends a request to the HTTP API of the current member, and returns the body of its response.
     async fn http(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
-        let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
+        let address = self.current_address();
         let request = self
             .identity
             .request(address, method, path, &[], body.as_bytes());

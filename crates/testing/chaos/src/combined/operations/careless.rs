@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom as _;
 use test_tools::requests;
 
 use super::tool::try_ctl;
-use super::{Operation, locks, random_pause};
+use super::{Operation, locks, overload, random_pause};
 use crate::combined::layout::{KeyMode, memcomparable};
 use crate::combined::pd::LOGICAL_BITS;
 use crate::combined::rpc::{RangeRequest as _, Request};
@@ -33,14 +33,18 @@ enum Mistake {
     AbandonedLocks,
     EndlessTtl,
     RangeDeletions,
+    Overload,
 }
 
-const MISTAKES: [Mistake; 5] = [
+/// `Overload` has many cases, so it is picked more often.
+const MISTAKES: [Mistake; 7] = [
     Mistake::FastClock,
     Mistake::SlowClock,
     Mistake::AbandonedLocks,
     Mistake::EndlessTtl,
     Mistake::RangeDeletions,
+    Mistake::Overload,
+    Mistake::Overload,
 ];
 
 struct Tenant<'a> {
@@ -76,6 +80,13 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         }
         Mistake::RangeDeletions => {
             join_all((0..KEYS).map(|number| tenant.delete_range(number))).await;
+        }
+        // The last release has no limits against these requests.
+        Mistake::Overload if world.profile.has(Operation::Upgrade) => {}
+        Mistake::Overload => {
+            // These keys lie between the tenant's first two, where `remove_locks` finds them.
+            let prefix = format!("{}000/", tenant.prefix);
+            overload::run(world, prefix, rng).await;
         }
     }
 

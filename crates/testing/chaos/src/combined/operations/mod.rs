@@ -12,6 +12,7 @@ mod ingest;
 pub(super) mod locks;
 mod log_backup;
 mod log_replay;
+mod overload;
 mod racing_backups;
 mod ranges;
 mod raw;
