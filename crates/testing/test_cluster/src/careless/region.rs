@@ -73,11 +73,6 @@ store_requests! {
     split_region_async_opt(kvrpcpb::SplitRegionRequest) -> kvrpcpb::SplitRegionResponse;
 }
 
-/// A response without a field for key errors, such as that of a split, has them in the message.
-fn is_too_large(error: &errorpb::Error) -> bool {
-    error.has_raft_entry_too_large() || error.get_message().contains("KeyTooLarge")
-}
-
 /// The leader of a region, as PD knew it.
 #[derive(Clone)]
 pub(super) struct Leader {
@@ -129,7 +124,7 @@ impl<'a> Region<'a> {
             let Some(error) = R::take_region_error(&mut response) else {
                 return Ok(response);
             };
-            if is_too_large(&error) || wait.is_over() {
+            if error.has_raft_entry_too_large() || wait.is_over() {
                 bail!("{error:?}");
             }
 
