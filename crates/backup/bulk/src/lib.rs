@@ -40,7 +40,7 @@ pub use log::retention::RetentionClock;
 pub use log::schedule::tend_log;
 pub use log::{
     LogComparison, LogGap, LogOptions, LogSummary, LogTaskStatus, Truncation, Window, describe_log,
-    truncate_log, verify_log,
+    end_of_log, truncate_log, verify_log,
 };
 pub use monitor::{Event, Monitor, Progress};
 pub use restore::{PointRestore, PointRestoreSummary, Restore, RestoreOptions, RestoreSummary};

@@ -45,7 +45,7 @@ pub use raw::{Checksum, ColumnFamily, RawClient, Swap, Ttl};
 pub use rejection::{Rejection, RejectionKind};
 pub use scan::{Pair, Pairs};
 pub use snapshot::{ReadFrom, Snapshot, Versioned};
-pub use time_spec::{InvalidTime, TimeSpec};
+pub use time_spec::{ClockSkew, InvalidTime, TimeSpec};
 pub use tool::{KeyForm, Located, Resolution, ToolClient};
 pub use transaction::{ReadSet, Transaction, TransactionOptions};
 pub use transport::{CallError, GcBarrier, PlacementDriver, StoreKind, Transport};

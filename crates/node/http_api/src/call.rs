@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use access::{KeyKind, Need, Role, Roles};
 use axum::http::HeaderMap;
-use client::Gateway;
+use client::{Gateway, TimeSpec};
 use cluster_control::gap_records;
 use security::{Caller, Rejection};
 use txn_types::reserved::is_reserved;
@@ -37,16 +37,26 @@ impl Call {
         &self.keyspace.gateway
     }
 
-    /// Returns the timestamp that a parameter names.
-    pub(crate) fn time(&self, name: &str) -> Result<Option<TimeStamp>> {
-        let now_ms = self.gateway().runtime().clock.unix_millis();
-        self.query.time(name, now_ms)
+    /// Returns the timestamp that a parameter names. An age counts back from a new timestamp of PD.
+    pub(crate) async fn time(&self, name: &str) -> Result<Option<TimeStamp>> {
+        let clock = &self.gateway().runtime().clock;
+        let ts = self.query.time(name, clock.unix_millis())?;
+
+        let Some(age) = self.query.age(name)? else {
+            return Ok(ts);
+        };
+
+        let pd_now = self.gateway().0.timestamp().await?;
+        match TimeSpec::count_back(age, pd_now, clock.unix_millis()) {
+            Ok(time) => Ok(Some(time.first())),
+            Err(skew) => Err(invalid(format!("{name}: {skew}"))),
+        }
     }
 
     /// Returns the timestamp that the parameter `at` names. It fails for one in the future, at
     /// which a read would not be repeatable.
     pub(crate) async fn past_timestamp(&self) -> Result<Option<TimeStamp>> {
-        let Some(ts) = self.time("at")? else {
+        let Some(ts) = self.time("at").await? else {
             return Ok(None);
         };
 

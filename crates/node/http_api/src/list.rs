@@ -132,19 +132,20 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
         false => Direction::Forward,
     };
 
-    let mut read_ts = call.time("at")?;
-    if let Some(text) = call.query.get("cursor") {
+    let read_ts = if let Some(text) = call.query.get("cursor") {
         let cursor = Cursor::decode(text).ok_or_else(|| invalid("the cursor is malformed"))?;
 
-        // An age names another time with each request, and none before the epoch.
-        let fixed_ts = call.query.time("at", 0).ok().flatten();
-        if fixed_ts == read_ts && read_ts.is_some_and(|ts| ts != cursor.ts) {
+        // An age names another time with each request.
+        let is_fixed = call.query.age("at")?.is_none();
+        if is_fixed && call.time("at").await?.is_some_and(|ts| ts != cursor.ts) {
             return Err(invalid("the cursor belongs to another time than at"));
         }
 
         range = cursor.unread(&range, direction)?;
-        read_ts = Some(cursor.ts);
-    }
+        Some(cursor.ts)
+    } else {
+        call.time("at").await?
+    };
 
     let snapshot = match read_ts {
         Some(ts) => call.gateway().snapshot_at(ts).await?,

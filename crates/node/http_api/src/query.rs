@@ -1,5 +1,7 @@
 //! The query string of a request. Its values are bytes, because they may be keys.
 
+use std::time::Duration;
+
 use client::{KeySpan, TimeSpec};
 use percent_encoding::percent_decode;
 use txn_types::{KeyRange, TimeStamp};
@@ -65,6 +67,11 @@ impl Query {
             Some(b"true") => Ok(true),
             Some(_) => Err(invalid(format!("{name} must be true or false"))),
         }
+    }
+
+    /// Returns the age that a parameter names, or `None` if it is absent or names a fixed time.
+    pub(crate) fn age(&self, name: &str) -> Result<Option<Duration>> {
+        Ok(self.text(name)?.and_then(TimeSpec::age_of))
     }
 
     /// Reads a timestamp, or a time as in RFC 3339. That means the start of its millisecond.

@@ -21,5 +21,5 @@ pub use self::commands::LogOptions;
 pub use self::gaps::LogGap;
 pub use self::stored::{LogSummary, Window, describe_log};
 pub use self::task::LogTaskStatus;
-pub use self::truncate::{Truncation, truncate_log};
+pub use self::truncate::{Truncation, end_of_log, truncate_log};
 pub use self::verify::{LogComparison, verify_log};

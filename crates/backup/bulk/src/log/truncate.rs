@@ -30,6 +30,20 @@ pub struct Truncation {
     pub log: LogSummary,
 }
 
+/// Returns the latest time that a log can restore, from which the age of a truncation counts. The
+/// log may have lost earlier objects, whose times a truncation gives up.
+///
+/// # Errors
+///
+/// [`Error::Invalid`] if the location has no log.
+pub fn end_of_log(location: &Location, monitor: &Monitor) -> Result<Option<TimeStamp>> {
+    Storages::without_cluster(monitor, |storages, _| {
+        let summary = StoredLog::open(storages, location, monitor)?.summary();
+
+        Ok(summary.windows.last().map(|window| window.to))
+    })
+}
+
 /// Deletes what no restore to `until` or later needs. It keeps the last base before that time, and
 /// the log from there on. It needs no cluster, and the log may be running.
 ///

@@ -15,10 +15,6 @@ use crate::text::output::Output;
 /// How far PD may be ahead of the clock of this machine.
 const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
-/// How far PD's timestamps and the clock of this machine may differ for an age. It leaves room for
-/// the 5 s by which timestamps run ahead after a PD failover.
-const AGE_SKEW_MAX_MS: u64 = 7_000;
-
 /// Nothing was written before 2001.
 const PHYSICAL_MS_MIN: u64 = 1_000_000_000_000;
 
@@ -48,38 +44,14 @@ pub(crate) async fn parse(text: &str, target: &Target) -> anyhow::Result<TimeSta
     let clock = Clock::system();
     let ts = parse_at(text, clock.unix_millis())?;
 
-    // Only an age depends on the present.
-    let is_age = parse_at(text, 0).ok() != Some(ts);
-    if !is_age {
+    let Some(age) = TimeSpec::age_of(text) else {
         return Ok(ts);
-    }
+    };
 
     let client = connect(target).await?;
     let pd_now = client.timestamp().await?;
-    count_back(text, pd_now, clock.unix_millis())
-}
 
-/// Returns the timestamp that lies `age` before `pd_now`.
-///
-/// Timestamps that are ahead of PD's own clock do not keep pace with time, so they cannot measure
-/// an age. The clock of this machine, `local_ms`, reveals that.
-fn count_back(age: &str, pd_now: TimeStamp, local_ms: u64) -> anyhow::Result<TimeStamp> {
-    let ts = parse_at(age, pd_now.physical())?;
-
-    // `now` needs no clock, and must not name a timestamp that PD has yet to give out.
-    if ts >= pd_now {
-        return Ok(pd_now);
-    }
-
-    let skew_ms = local_ms.abs_diff(pd_now.physical());
-    ensure!(
-        skew_ms <= AGE_SKEW_MAX_MS,
-        "the age {age} could name the wrong time, because PD's timestamps and the clock of this \
-         machine differ by {} s; pass a timestamp that the cluster has given out, or correct the \
-         clock that is wrong; `tikv-ctl timestamp` compares them",
-        skew_ms / 1000
-    );
-    Ok(ts)
+    Ok(TimeSpec::count_back(age, pd_now, clock.unix_millis())?.last())
 }
 
 /// Like [`parse`], but rejects a small number, at which all keys would look absent.
@@ -93,10 +65,23 @@ pub(crate) async fn parse_for_read(text: &str, target: &Target) -> anyhow::Resul
     Ok(ts)
 }
 
-/// Like [`parse_at`], but rejects the future, for a command that has no cluster to ask.
-pub(crate) fn parse_past(text: &str) -> anyhow::Result<TimeStamp> {
-    let now_ms = Clock::system().unix_millis();
+/// Like [`parse_at`], but rejects the future, for a command that has a log and no cluster to ask.
+///
+/// An age counts back from the earlier of `now_ms` and the last timestamp of the log, which
+/// `end_of_log` reads. So neither a clock that is ahead, nor timestamps that have jumped, make the
+/// result too late.
+pub(crate) fn parse_in_log(
+    text: &str,
+    now_ms: u64,
+    end_of_log: impl FnOnce() -> anyhow::Result<Option<TimeStamp>>,
+) -> anyhow::Result<TimeStamp> {
     let ts = parse_at(text, now_ms)?;
+
+    if TimeSpec::age_of(text).is_some()
+        && let Some(end) = end_of_log()?
+    {
+        return parse_at(text, now_ms.min(end.physical()));
+    }
 
     let latest_ms = now_ms + CLOCK_SKEW_MAX_MS;
     ensure!(
@@ -162,21 +147,18 @@ mod tests {
     }
 
     #[test]
-    fn age_counts_back_from_pd_unless_the_clocks_disagree() {
-        let pd_ms = 1_763_830_800_000;
-        let pd_now = TimeStamp::compose(pd_ms, 7);
+    fn age_in_a_log_counts_back_from_the_earlier_of_two_clocks() {
+        const HOUR_MS: u64 = 3_600_000;
+        const END_MS: u64 = 1_763_830_800_000;
 
-        for local_ms in [pd_ms - 5_000, pd_ms, pd_ms + 5_000] {
-            let ts = count_back("4s", pd_now, local_ms).unwrap();
-            assert_eq!(ts.physical(), pd_ms - 4_000);
-        }
+        let end_of_log = || Ok(Some(TimeStamp::compose(END_MS, 7)));
+        let physical = |text, now_ms| parse_in_log(text, now_ms, end_of_log).unwrap().physical();
 
-        for local_ms in [pd_ms - 3_600_000, pd_ms + 3_600_000] {
-            let error = count_back("4s", pd_now, local_ms).unwrap_err();
-            assert!(error.to_string().contains("differ by 3600 s"), "{error}");
+        assert_eq!(physical("1h", END_MS + 24 * HOUR_MS), END_MS - HOUR_MS);
+        assert_eq!(physical("1h", END_MS - HOUR_MS), END_MS - 2 * HOUR_MS);
 
-            assert_eq!(count_back("now", pd_now, local_ms).unwrap(), pd_now);
-        }
+        // A fixed time needs no clock.
+        assert_eq!(physical("1763830801", END_MS + HOUR_MS), END_MS + 1_000);
     }
 
     #[test]

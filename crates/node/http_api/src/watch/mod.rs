@@ -139,12 +139,13 @@ impl Watches {
 /// Returns the timestamp after which the watch begins, unless it begins now. `Last-Event-ID` wins,
 /// because a client that reconnects repeats its first URL.
 async fn resume_position(call: &Call) -> Result<Option<TimeStamp>> {
-    let mut after = call.time("after")?;
-
-    if let Some(id) = call.headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
-        let malformed = || invalid(format!("{LAST_EVENT_ID} must be a timestamp"));
-        after = Some(Timestamp::parse(id.as_bytes()).ok_or_else(malformed)?);
-    }
+    let after = match call.headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
+        Some(id) => {
+            let malformed = || invalid(format!("{LAST_EVENT_ID} must be a timestamp"));
+            Some(Timestamp::parse(id.as_bytes()).ok_or_else(malformed)?)
+        }
+        None => call.time("after").await?,
+    };
     let Some(after) = after else {
         return Ok(None);
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bulk::{ApiVersion, KeyRange, LogOptions, LogSummary, LogTaskStatus, TimeStamp};
+use runtime::Clock;
 use serde_json::{Value, json};
 
 use super::backup::{location_of, show_totals};
@@ -75,8 +76,13 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
             ))
         }
         LogOp::Truncate { source, until, key } => {
-            let until = timestamp::parse_past(until)?;
-            let done = bulk::truncate_log(&location_of(source, key)?, until, &console.monitor())?;
+            let location = location_of(source, key)?;
+            let monitor = console.monitor();
+
+            let end_of_log = || Ok(bulk::end_of_log(&location, &monitor)?);
+            let until = timestamp::parse_in_log(until, Clock::system().unix_millis(), end_of_log)?;
+
+            let done = bulk::truncate_log(&location, until, &monitor)?;
 
             let result = format!("deleted {} bases and {} flushes", done.bases, done.flushes);
             Description::of(result).with_log(&done.log)
