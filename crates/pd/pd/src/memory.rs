@@ -9,7 +9,9 @@
 //!    so they exceed the quota by about one response.
 //! 5. PD cancels a call whose client does not read a large response in time.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures::lock::{Mutex as TaskMutex, MutexGuard};
@@ -176,15 +178,22 @@ impl Connection {
         let transfer_time = Duration::from_secs((bytes / READ_BYTES_PER_SECOND_MIN) as u64);
         let timeout = READ_TIME_BASE + transfer_time;
 
-        let sent = self.memory.timer.timeout(timeout, sending).await;
-        sent.unwrap_or_else(|_| {
-            tracing::warn!(
-                peer = %self.peer,
-                bytes,
-                "client does not read its response, cancelling the call"
-            );
-            Err(grpcio::Error::RemoteStopped.into())
-        })
+        let mut sending = pin!(sending);
+        if let Ok(sent) = self.memory.timer.timeout(timeout, sending.as_mut()).await {
+            return sent;
+        }
+
+        tracing::warn!(
+            peer = %self.peer,
+            bytes,
+            "client does not read its response, cancelling the call"
+        );
+
+        // gRPC cancels a unary call that has a response only when its last reference is dropped.
+        // The pending send holds the waker of the call's task, and that task holds a reference.
+        // This poll replaces the waker.
+        let _ = sending.poll(&mut Context::from_waker(Waker::noop()));
+        Err(grpcio::Error::RemoteStopped.into())
     }
 
     /// Charges an etcd watcher, unless the watchers of this connection, or all of them, hold too
@@ -201,7 +210,8 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::future::{pending, poll_fn, ready};
+    use std::task::Poll;
 
     use futures::FutureExt as _;
     use runtime::Stepper;
@@ -270,5 +280,25 @@ mod tests {
 
         assert!(stepper.block_on(sending).is_err());
         assert_eq!(memory.quota.used(), 0);
+    }
+
+    #[test]
+    fn send_that_has_timed_out_keeps_no_waker_of_its_task() {
+        let stepper = Stepper::new(1);
+        let connection = memory(&stepper).connection("careless".to_owned());
+
+        // Like a pending send of gRPC, it keeps the waker of its last poll.
+        let mut wakers = Vec::new();
+        let never_read = poll_fn(|context| {
+            wakers.push(context.waker().clone());
+            Poll::<grpcio::Result<()>>::Pending
+        });
+
+        let sent = stepper.block_on(connection.until_read(MIB, never_read));
+        assert!(sent.is_err());
+
+        let task_waker = wakers.first().unwrap();
+        let kept_waker = wakers.last().unwrap();
+        assert!(!kept_waker.will_wake(task_waker));
     }
 }
