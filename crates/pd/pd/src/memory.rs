@@ -5,8 +5,8 @@
 //! 2. A large request must fit into the quota, or it is rejected.
 //! 3. A large response counts against its connection's share until the client has read it.
 //! 4. The size of a response is known only once it is built. So PD builds one while both the share
-//!    and the quota have any room left, and then charges all of it. PD builds them one at a time,
-//!    so they exceed the quota by about one response.
+//!    and the quota have any room left, and then charges all of it. PD builds one list and one round
+//!    of watch events at a time, so they exceed the quota by about one of each.
 //! 5. PD cancels a call whose client does not read a large response in time.
 
 use std::pin::pin;
@@ -100,6 +100,22 @@ impl Connection {
         probe.map(drop).map_err(Error::MemoryQuota)
     }
 
+    /// Returns the size of the largest response that PD may build now.
+    pub(crate) fn response_bytes_max(&self) -> usize {
+        match self.check_room() {
+            Ok(()) => usize::MAX,
+            Err(_) => SMALL_MESSAGE_BYTES,
+        }
+    }
+
+    /// Waits until neither the share nor the quota is full.
+    pub(crate) async fn wait_for_room(&self) -> Result<()> {
+        let share = self.share();
+        let probe = share.reserve_when_free(SMALL_MESSAGE_BYTES).await;
+
+        probe.map(drop).map_err(Error::MemoryQuota)
+    }
+
     /// Charges a large response, or fails if the share or the quota is full.
     pub(crate) fn admit(&self, bytes: usize) -> Result<Option<Reservation>> {
         if bytes <= SMALL_MESSAGE_BYTES {
@@ -147,11 +163,8 @@ impl Connection {
 
     /// Waits until there is room, and no other large response is being built.
     async fn next_turn(&self) -> Result<MutexGuard<'_, ()>> {
-        let share = self.share();
-
         loop {
-            let probe = share.reserve_when_free(SMALL_MESSAGE_BYTES).await;
-            drop(probe.map_err(Error::MemoryQuota)?);
+            self.wait_for_room().await?;
 
             // The calls that were ahead may have taken the room.
             let turn = self.memory.building.lock().await;

@@ -3,16 +3,22 @@
 
 use futures::StreamExt as _;
 use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
-use pd_etcd::{EtcdResult, EtcdState, EventBatch, WatchFilter};
+use pd_etcd::{EtcdError, EtcdResult, EtcdState, EventBatch, WatchFilter};
 
 use super::Shared;
 use super::idle_watchers::{Registration, Wakeup};
-use crate::memory::{Connection, SMALL_MESSAGE_BYTES};
+use crate::memory::Connection;
 use crate::{Error, Result};
 
-/// Bytes of events that a stream reads at once. A round ends with a whole revision, and should
-/// still be a small message then.
-pub(super) const ROUND_BYTES: usize = SMALL_MESSAGE_BYTES / 2;
+/// The most bytes of events that a stream reads at once. Each round waits for the writer's current
+/// group, so a stream keeps up only while its round holds the events of a group.
+const ROUND_BYTES_MAX: usize = 256 << 10;
+
+/// Returns the size at which a round of events ends, if it must stay within `bytes_max`. That
+/// leaves room for its last revision, which is never split.
+pub(super) fn round_bytes(bytes_max: usize) -> usize {
+    ROUND_BYTES_MAX.min(bytes_max / 2)
+}
 
 /// Events that a watcher has read and not yet sent.
 pub(super) struct Progress {
@@ -54,8 +60,9 @@ impl Shared {
         }
     }
 
-    /// Reads events like [`Shared::read_etcd_list`], but waits for room as long as it takes: an
-    /// error would end a watch that has done nothing wrong.
+    /// Reads durable events. `look` gets the size above which it must give up with
+    /// [`EtcdError::ResponseTooLarge`], and then runs again once the connection has room. The wait
+    /// has no timeout: an error would end a watch that has done nothing wrong.
     pub(super) async fn read_events<R>(
         &self,
         connection: &Connection,
@@ -65,10 +72,26 @@ impl Shared {
         // A watcher that is far behind must not keep the thread from the other streams.
         tokio::task::yield_now().await;
 
+        let look = &look;
+
         loop {
-            match self.read_etcd_list(connection, &look, bytes_of).await {
-                Err(Error::MemoryQuota(_) | Error::Busy) => {}
-                outcome => return outcome,
+            // The events are charged while the read waits for the disk, too.
+            let read_and_charge = move |etcd: &EtcdState| -> EtcdResult<_> {
+                let events = look(etcd, connection.response_bytes_max())?;
+                let unsent = connection.charge(bytes_of(&events));
+                Ok((events, unsent))
+            };
+
+            match self.read_etcd(read_and_charge).await {
+                Ok((events, _unsent)) => return Ok(events),
+                Err(Error::Etcd(EtcdError::ResponseTooLarge)) => {}
+                Err(error) => return Err(error),
+            }
+
+            tokio::select! {
+                biased;
+                () = self.stop.wait() => return Err(Error::Stopped),
+                room = connection.wait_for_room() => room?,
             }
         }
     }
@@ -103,7 +126,7 @@ impl Follower {
     }
 
     /// Waits for events, and the revision of the store by then. Fails with
-    /// [`EtcdError::Compacted`](pd_etcd::EtcdError::Compacted) when history is gone.
+    /// [`EtcdError::Compacted`] when history is gone.
     pub(super) async fn next(
         &mut self,
         shared: &Shared,
@@ -116,7 +139,8 @@ impl Follower {
             let stream = &self.wakeup_sender;
             let from = self.next;
             let look = move |etcd: &EtcdState, bytes_max: usize| -> EtcdResult<Progress> {
-                let batch = etcd.events_within(interest, from, ROUND_BYTES, bytes_max)?;
+                let batch =
+                    etcd.events_within(interest, from, round_bytes(bytes_max), bytes_max)?;
                 Ok(shared.progress_of(etcd, batch, interest, 0, stream))
             };
             let progress = shared

@@ -23,7 +23,7 @@ use pd_etcd::{EtcdError, EtcdResult, EtcdState, EventBatch, KeyRange, WatchFilte
 use runtime::quota::Reservation;
 use security::Caller;
 
-use super::super::events::{Progress, ROUND_BYTES};
+use super::super::events::{Progress, round_bytes};
 use super::super::idle_watchers::{Registration, Wakeup};
 use super::super::streams::malformed;
 use super::super::{Service, Shared};
@@ -134,11 +134,12 @@ impl Watchers {
             reads: Vec::new(),
             bytes: 0,
         };
+        let full_round_bytes = round_bytes(bytes_max);
 
         for &id in self.behind.iter().take(ROUND_WATCHERS_MAX) {
             let watcher = &self.by_id[&id];
             let interest = &watcher.interest;
-            let round_bytes_left = ROUND_BYTES - round.bytes;
+            let round_bytes_left = full_round_bytes - round.bytes;
             let bytes_left = bytes_max.saturating_sub(round.bytes);
 
             let batch = etcd.events_within(interest, watcher.next, round_bytes_left, bytes_left);
@@ -152,7 +153,7 @@ impl Watchers {
             };
             round.reads.push((id, progress));
 
-            if round.bytes >= ROUND_BYTES {
+            if round.bytes >= full_round_bytes {
                 break;
             }
         }
