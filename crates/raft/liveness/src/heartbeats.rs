@@ -31,6 +31,8 @@ pub trait Transport: Send + Sync + 'static {
 pub enum HeartbeatError {
     /// The other store does not implement store liveness.
     Foreign,
+    /// The connection was refused or closed. A store that is only slow accepts connections.
+    Refused,
     /// The other store was unreachable or responded too late.
     Lost,
 }
@@ -89,6 +91,7 @@ async fn ask(liveness: &Liveness, transport: &dyn Transport, runtime: &Runtime, 
             liveness.handle_response(store_id, number, since, now, response);
         }
         Err(HeartbeatError::Foreign) => liveness.mark_lacks_liveness(store_id),
+        Err(HeartbeatError::Refused) => liveness.record_refusal(store_id, runtime.clock.now()),
         Err(HeartbeatError::Lost) => liveness.record_loss(store_id, runtime.clock.now()),
     }
 }

@@ -58,6 +58,8 @@ struct RemoteStore {
     supporter: Option<Supporter>,
     /// It has reported that it does not implement store liveness.
     lacks_liveness: bool,
+    /// The last heartbeat to it failed because the connection was refused or closed.
+    refuses_connections: bool,
     /// The heartbeat intervals left in which it may grant its first support.
     grace: u32,
     pacing: Pacing,
@@ -235,6 +237,19 @@ impl ReceivedSupport {
         if let Some(remote) = self.by.get_mut(&store_id) {
             remote.lacks_liveness = true;
         }
+    }
+
+    /// Records whether a store has refused the connection for a heartbeat.
+    pub(crate) fn set_refuses_connections(&mut self, store_id: u64, is_refused: bool) {
+        if let Some(remote) = self.by.get_mut(&store_id) {
+            remote.refuses_connections = is_refused;
+        }
+    }
+
+    pub(crate) fn refuses_connections(&self, store_id: u64) -> bool {
+        let remote = self.by.get(&store_id);
+
+        remote.is_some_and(|remote| remote.refuses_connections)
     }
 
     pub(crate) fn lacks_liveness(&self, store_id: u64) -> bool {

@@ -294,12 +294,36 @@ impl Liveness {
 
     /// Records that a store has responded to a heartbeat, with or without support.
     pub(crate) fn record_response(&self, store_id: u64) {
-        self.state.lock().granted.record_response(store_id);
+        let mut state = self.state.lock();
+
+        state.granted.record_response(store_id);
+        state.received.set_refuses_connections(store_id, false);
     }
 
     /// Records that a heartbeat to a store has got no response.
     pub(crate) fn record_loss(&self, store_id: u64, now: Instant) {
-        self.state.lock().granted.record_loss(store_id, now);
+        let mut state = self.state.lock();
+
+        state.granted.record_loss(store_id, now);
+        state.received.set_refuses_connections(store_id, false);
+    }
+
+    /// Records that a heartbeat to a store has failed because the connection was refused or closed.
+    ///
+    /// That ends the [patience with the store](Self::patience_with), but not the support for it: a
+    /// firewall also refuses connections, and the store behind it may still serve lease reads.
+    pub fn record_refusal(&self, store_id: u64, now: Instant) {
+        let mut state = self.state.lock();
+        let is_new = !state.received.refuses_connections(store_id);
+
+        state.granted.record_loss(store_id, now);
+        state.received.set_refuses_connections(store_id, true);
+        drop(state);
+
+        // Elections may be waiting for the end of that patience.
+        if is_new {
+            self.notify();
+        }
     }
 
     /// Records that a store does not implement store liveness.
@@ -426,6 +450,29 @@ impl Liveness {
     /// process was paused lately. Zero for a healthy store.
     pub fn patience(&self, now: Instant) -> Duration {
         self.state.lock().slowness.patience(now)
+    }
+
+    /// Returns the [`patience`](Self::patience) with one store. There is none with a store that
+    /// refuses connections: it is down, not slow.
+    pub fn patience_with(&self, store_id: u64, now: Instant) -> Duration {
+        let state = self.state.lock();
+
+        if state.received.refuses_connections(store_id) {
+            return Duration::ZERO;
+        }
+        state.slowness.patience(now)
+    }
+
+    /// Returns whether a store may give no support only because it or this store was paused.
+    pub fn may_be_slow(&self, store_id: u64, now: Instant) -> bool {
+        let state = self.state.lock();
+
+        if state.received.refuses_connections(store_id) {
+            return false;
+        }
+
+        let was_paused_itself = !state.slowness.patience(now).is_zero();
+        was_paused_itself || state.slowness.report_of(store_id).has_recurring_pauses
     }
 
     /// Returns whether the process of a store, which may be this one, is paused again and again.

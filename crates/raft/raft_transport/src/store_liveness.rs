@@ -295,13 +295,16 @@ async fn exchange(
             .as_deref()
             .and_then(HeartbeatResponse::from_bytes)
             .ok_or(HeartbeatError::Lost),
-        Err(grpcio::Error::RpcFailure(status)) if is_unimplemented(&status) => {
-            Err(HeartbeatError::Foreign)
-        }
+        Err(grpcio::Error::RpcFailure(status)) => Err(heartbeat_error(&status)),
         Err(_) => Err(HeartbeatError::Lost),
     }
 }
 
-fn is_unimplemented(status: &RpcStatus) -> bool {
-    status.code() == RpcStatusCode::UNIMPLEMENTED
+fn heartbeat_error(status: &RpcStatus) -> HeartbeatError {
+    match status.code() {
+        RpcStatusCode::UNIMPLEMENTED => HeartbeatError::Foreign,
+        // The kernel of a paused store still accepts connections, so a call to it times out.
+        RpcStatusCode::UNAVAILABLE => HeartbeatError::Refused,
+        _ => HeartbeatError::Lost,
+    }
 }

@@ -299,7 +299,9 @@ impl liveness::Transport for LivenessTransport {
         });
         let round_trip = async move {
             cluster.runtime.timer.sleep(there? + lag).await;
-            let store = cluster.running(store_id)?;
+            let Some(store) = cluster.running(store_id) else {
+                return Some(Err(HeartbeatError::Refused));
+            };
             store.until_resumed(&cluster).await;
             let response = match store.storage.engine().liveness() {
                 Some(liveness) => {

@@ -47,6 +47,7 @@ impl Transport for Network {
         let response =
             match store_id {
                 4 => Err(HeartbeatError::Foreign),
+                5 => Err(HeartbeatError::Refused),
                 _ if is_partitioned => Err(HeartbeatError::Lost),
                 _ => Ok(self.stores[store_id as usize - 1]
                     .handle_heartbeat(&heartbeat, self.clock.now())),
@@ -265,4 +266,22 @@ fn store_with_a_slow_disk_keeps_its_support_until_the_others_are_better_off() {
     stores[1].end_work();
     stores[2].end_work();
     assert!(!trio.has_support_after(Duration::from_secs(7)));
+}
+
+#[test]
+fn paused_store_has_no_patience_with_a_store_that_refuses_connections() {
+    // Store 5 refuses connections, and store 2 is only silent.
+    let trio = Trio::asking(&[1, 2, 3, 5], &Settings::default());
+    trio.network.partitioned.lock().push(2);
+    trio.stepper.advance(Duration::from_secs(1));
+
+    trio.stepper.pause();
+    trio.stepper.advance(Duration::from_secs(1));
+    trio.stepper.resume();
+    trio.stepper.advance(Duration::from_secs(1));
+
+    let store = &trio.network.stores[0];
+    let now = trio.network.clock.now();
+    assert!(!store.patience_with(2, now).is_zero());
+    assert!(store.patience_with(5, now).is_zero());
 }

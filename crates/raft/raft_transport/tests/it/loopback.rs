@@ -197,6 +197,17 @@ fn liveness_heartbeats_succeed_only_within_a_cluster() {
     assert_eq!(ask(&client, STORE), Err(HeartbeatError::Foreign));
 }
 
+#[test]
+fn heartbeat_to_a_stopped_store_is_refused() {
+    let other = Arc::new(Liveness::new(STORE, 5, Settings::default()));
+    let mut fixture = Fixture::with_liveness(other);
+    let (client, _trigger) = client_without_reports(&fixture);
+    fixture.close_grpc_port();
+
+    let response = block_on(client.liveness_transport().ask(STORE, Heartbeat::default()));
+    assert_eq!(response, Err(HeartbeatError::Refused));
+}
+
 /// The unary form of the RPC, which stores of an earlier version use.
 const UNARY_HEARTBEAT: Method<Vec<u8>, Vec<u8>> = Method {
     ty: MethodType::Unary,

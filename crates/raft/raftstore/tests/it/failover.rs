@@ -372,3 +372,31 @@ fn healthy_store_replaces_a_dead_leader_at_once_with_the_vote_of_a_paused_one() 
         assert_eq!(env.cluster.leader(1), Some(healthy));
     }
 }
+
+#[test]
+fn paused_stores_replace_a_leader_at_once_if_its_store_refuses_connections() {
+    let mut env = LivenessCluster::partitioned(&[]);
+    env.stores.remove(&1);
+    env.cluster.crash(1, None);
+
+    // The stores have withdrawn their support, and wait.
+    steps_with_pauses(&mut env, &[2, 3], SOON);
+    assert_eq!(env.cluster.leader(1), None);
+
+    for liveness in env.stores.values() {
+        liveness.record_refusal(1, env.cluster.now());
+    }
+    steps_with_pauses(&mut env, &[2, 3], SOON / 2);
+    assert!(matches!(env.cluster.leader(1), Some(2 | 3)));
+}
+
+#[test]
+fn paused_leader_steps_down_if_the_other_stores_refuse_connections() {
+    let mut env = LivenessCluster::partitioned(&[(1, 2), (1, 3)]);
+
+    for store_id in [2, 3] {
+        env.stores[&1].record_refusal(store_id, env.cluster.now());
+    }
+    steps_with_pauses(&mut env, &[1], 2 * SOON);
+    assert!(!env.cluster.peer(1, 1).is_leader());
+}

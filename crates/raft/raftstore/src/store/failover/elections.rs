@@ -8,7 +8,8 @@
 //!
 //! A store that was itself paused lately cannot tell a failed leader from a slow one, and would be
 //! no better. Its peers campaign only after the region has been quiet for the store's patience
-//! ([`Liveness::patience`]). They vote as always, so a healthy peer is not held up.
+//! ([`Liveness::patience`]). They vote as always, so a healthy peer is not held up. A leader whose
+//! store refuses connections is not merely slow, and is replaced without that wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,7 +77,10 @@ impl Election {
     fn patience_end(&self, liveness: &Liveness, now: Instant) -> Option<Instant> {
         let quiet_since = self.quiet_since?;
 
-        let patience = liveness.patience(now);
+        let patience = match self.cause.former_leader_store() {
+            Some(store_id) => liveness.patience_with(store_id, now),
+            None => liveness.patience(now),
+        };
         if patience.is_zero() {
             return None;
         }

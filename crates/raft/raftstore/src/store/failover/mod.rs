@@ -152,8 +152,14 @@ impl Failover {
         self.partition
             .handle_changes(&changes.changed, liveness, now);
 
-        let is_patient = !liveness.patience(now).is_zero();
-        let leaderless = self.notify_peers(&changes, peers, is_patient);
+        let slow_stores: BTreeSet<u64> = changes
+            .given_up
+            .iter()
+            .map(|(store_id, _)| *store_id)
+            .filter(|store_id| !liveness.patience_with(*store_id, now).is_zero())
+            .collect();
+
+        let leaderless = self.notify_peers(&changes, &slow_stores, peers);
         for failed in &changes.given_up {
             let (store_id, _) = failed;
             let regions = leaderless
@@ -178,11 +184,12 @@ impl Failover {
     }
 
     /// Returns the regions that have lost their leader, each with the incarnation of its store.
+    /// This store is patient with `slow_stores`.
     fn notify_peers(
         &mut self,
         changes: &SupportChanges,
+        slow_stores: &BTreeSet<u64>,
         peers: &mut PeerTable<impl RaftLog>,
-        is_patient: bool,
     ) -> Vec<(u64, Incarnation)> {
         let mut stores = changes.changed.clone();
         stores.extend(changes.given_up.iter().map(|(store_id, _)| *store_id));
@@ -200,16 +207,18 @@ impl Failover {
             };
             peer.abort_transfer_to_silent_store();
 
-            // On a slow store, support comes and goes. Only a message from a leader may restart the
-            // wait for an election, or that wait would never end.
-            let keeps_waiting =
-                is_patient && !peer.has_leader() && self.elections.is_pending(region_id);
+            let awaits_election = !peer.has_leader() && self.elections.is_pending(region_id);
 
             let mut failed = changes.given_up.iter().copied();
-            if let Some(incarnation) = failed.find(|store| peer.loses_leader_on(*store))
-                && !keeps_waiting
-            {
-                leaderless.push((region_id, incarnation));
+            if let Some(incarnation) = failed.find(|store| peer.loses_leader_on(*store)) {
+                // The support for a slow store comes and goes. Only a message from a leader may
+                // restart the wait for an election, or that wait would never end.
+                let (store_id, _) = incarnation;
+                let keeps_waiting = awaits_election && slow_stores.contains(&store_id);
+
+                if !keeps_waiting {
+                    leaderless.push((region_id, incarnation));
+                }
             }
 
             // Followers that were bound by the old support must report their new binding.

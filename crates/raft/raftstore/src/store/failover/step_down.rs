@@ -5,8 +5,8 @@
 //! election timeouts, and meanwhile every request here would wait for the partition to heal. Safety
 //! does not depend on this: the leases have already expired.
 //!
-//! Support also lapses when stores are only slow. Nobody elects a new leader then, so the leaders
-//! stay, and a partition is left to check quorum.
+//! Support also lapses when stores are only slow. Nobody elects a new leader then, so the grace
+//! period of such a store goes on, and a partition is left to check quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,6 +78,14 @@ impl Partition {
             })
     }
 
+    fn extend_grace_of_slow_stores(&mut self, liveness: &Liveness, now: Instant) {
+        for (store_id, end) in &mut self.in_grace {
+            if *end <= now && liveness.may_be_slow(*store_id, now) {
+                *end = now + GRACE;
+            }
+        }
+    }
+
     /// When a grace period ends, makes the leaders without a reachable quorum step down. Returns
     /// their regions.
     pub(super) fn step_down(
@@ -87,14 +95,9 @@ impl Partition {
         liveness: &Liveness,
         now: Instant,
     ) -> Vec<u64> {
-        if self.next_end().is_none_or(|end| now < end) {
-            return Vec::new();
-        }
+        self.extend_grace_of_slow_stores(liveness, now);
 
-        if is_slowness_to_blame(liveness, now) {
-            for end in self.in_grace.values_mut() {
-                *end = (now + GRACE).max(*end);
-            }
+        if self.next_end().is_none_or(|end| now < end) {
             return Vec::new();
         }
 
@@ -124,17 +127,4 @@ impl Partition {
         }
         regions
     }
-}
-
-/// Returns whether pauses explain the missing support: those of this store, or of all the stores
-/// that give none.
-fn is_slowness_to_blame(liveness: &Liveness, now: Instant) -> bool {
-    if !liveness.patience(now).is_zero() {
-        return true;
-    }
-
-    let missing = liveness.missing_supporters();
-    let is_slow = |store_id: &u64| liveness.has_recurring_pauses(*store_id);
-
-    !missing.is_empty() && missing.iter().all(is_slow)
 }
