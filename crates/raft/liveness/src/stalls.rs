@@ -21,7 +21,11 @@ const STALL_MIN: Duration = Duration::from_millis(300);
 /// How long a stall is remembered after its end.
 pub(crate) const STALL_WINDOW: Duration = Duration::from_secs(5);
 
-/// The number of remembered stalls from which they count as recurring.
+/// Support grows to bridge shorter stalls that recur (`pacing`). So only the longer ones are worth
+/// a time-based lease, under which even a dead leader stays for an election timeout.
+const LONG_STALL_MIN: Duration = Duration::from_millis(500);
+
+/// The number of remembered long stalls from which they count as recurring.
 const RECURRING_MIN: usize = 3;
 
 /// Patience as a multiple of the longest stall. An election has two round trips and three fsyncs in
@@ -77,8 +81,13 @@ impl Stalls {
         lengths.max().unwrap_or_default()
     }
 
+    /// Returns whether stalls recur that are too long for any support.
     pub(crate) fn are_recurring(&self, now: Instant) -> bool {
-        self.remembered(now).count() >= RECURRING_MIN
+        let long_stalls = self
+            .remembered(now)
+            .filter(|stall| stall.length >= LONG_STALL_MIN);
+
+        long_stalls.count() >= RECURRING_MIN
     }
 
     fn remembered(&self, now: Instant) -> impl Iterator<Item = &Stall> {
@@ -111,5 +120,21 @@ mod tests {
             Duration::from_secs(4)
         );
         assert_eq!(stalls.patience(later + STALL_WINDOW), Duration::ZERO);
+    }
+
+    #[test]
+    fn only_long_stalls_count_as_recurring() {
+        let now = VirtualClock::new().now();
+        let mut stalls = Stalls::default();
+
+        for _ in 0..10 {
+            stalls.record(Duration::from_millis(499), now);
+        }
+
+        for _ in 0..RECURRING_MIN {
+            assert!(!stalls.are_recurring(now));
+            stalls.record(LONG_STALL_MIN, now);
+        }
+        assert!(stalls.are_recurring(now));
     }
 }
