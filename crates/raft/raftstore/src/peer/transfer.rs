@@ -51,8 +51,8 @@ pub(super) enum Renewal {
     AtOnce,
     /// The leader may have in-memory locks, and can still write them.
     AfterLocks,
-    /// Like `AfterLocks`, but only if reads wait for a quorum. The stores are overloaded, so an
-    /// idle region must not add an election.
+    /// Like `AfterLocks`, but only if reads have waited for a quorum. The stores are overloaded, so
+    /// an idle region must not add an election.
     IfReadsWait,
 }
 

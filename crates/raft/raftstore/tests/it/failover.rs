@@ -400,3 +400,24 @@ fn paused_leader_steps_down_if_the_other_stores_refuse_connections() {
     steps_with_pauses(&mut env, &[1], 2 * SOON);
     assert!(!env.cluster.peer(1, 1).is_leader());
 }
+
+#[test]
+fn paused_leader_renews_its_term_only_after_a_read_has_waited() {
+    let mut env = LivenessCluster::partitioned(&[]);
+    steps_with_pauses(&mut env, &[1, 2, 3], SOON);
+    let term = env.cluster.peer(1, 1).term();
+
+    // A tick outlasts the support, and no liveness heartbeat renews it from here on.
+    env.cluster.tick(&[1], 1);
+    env.cluster.settle();
+    assert_eq!(env.cluster.peer(1, 1).term(), term);
+
+    let read = env.cluster.get(1, 1, "a");
+    env.cluster.settle();
+    assert!(matches!(*read.lock(), Some(Ok(_))));
+
+    env.cluster.tick(&[1], 1);
+    env.cluster.settle();
+    assert_eq!(env.cluster.leader(1), Some(1));
+    assert_eq!(env.cluster.peer(1, 1).term(), term + 1);
+}

@@ -51,6 +51,8 @@ pub(in crate::peer) struct LeaderReads {
     pending: VecDeque<Request>,
     /// A lease renewal is requested without a read.
     needs_renewal: bool,
+    /// A request has started since the last call of `take_has_asked_quorum`.
+    has_asked_quorum: bool,
     last_id: u64,
 }
 
@@ -124,6 +126,7 @@ impl LeaderReads {
             return None;
         }
 
+        self.has_asked_quorum = true;
         self.last_id += 1;
         let id = [facts.peer_id().to_be_bytes(), self.last_id.to_be_bytes()].concat();
         self.pending.push_back(Request {
@@ -134,6 +137,11 @@ impl LeaderReads {
             remote_reads: std::mem::take(&mut self.queued_remote),
         });
         Some(id)
+    }
+
+    /// Returns whether reads have needed a quorum round since the last call.
+    pub(in crate::peer) fn take_has_asked_quorum(&mut self) -> bool {
+        std::mem::take(&mut self.has_asked_quorum)
     }
 
     /// Records the read index that a quorum has confirmed. Returns when the request began.

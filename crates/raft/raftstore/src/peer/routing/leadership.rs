@@ -59,11 +59,15 @@ impl<L: RaftLog> Peer<L> {
     }
 
     pub(super) fn begin_due_renewal(&mut self) {
+        // The reads that wait right now would not tell: clients that alternate between reads and
+        // writes move in step on a paused store, and every tick may fall on their writes.
+        let have_reads_waited = self.leader_reads.take_has_asked_quorum();
+
         let Some(renewal) = self.due_renewal() else {
             return;
         };
 
-        if renewal == Renewal::IfReadsWait && self.leader_reads.is_empty() {
+        if renewal == Renewal::IfReadsWait && !have_reads_waited {
             return;
         }
 
