@@ -28,7 +28,7 @@ use crate::metadata::{Metadata, REGION};
 use crate::watchdog::until_stuck;
 
 /// The election timeout for members on one site. A new leader is elected about 1 s after the old
-/// one fails. A member that has stalled lately waits longer.
+/// one fails. On slow disks, check quorum and running elections get more time.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 /// Ticks per election timeout.
 const ELECTION_TICKS: usize = 12;

@@ -15,8 +15,9 @@ pub struct Config {
     /// The election timeout: a follower campaigns after one to two times this many ticks without a
     /// message from the leader. Must be the same on all stores of a cluster. Default 10.
     pub election_ticks: usize,
-    /// Whether the election timeout grows after the store has stalled, for a timeout that is too
-    /// short for an overloaded machine. Leases and vote guards stay as they are. Default false.
+    /// Whether check quorum and running elections get more time after the store has stalled, for
+    /// an election timeout that is shorter than a slow fsync. Leases, vote guards and the wait for
+    /// a silent leader stay as they are. Default false.
     pub adapts_election_timeout: bool,
     /// A peer without a leader sends a stale peer check to the other peers each time this many
     /// ticks have passed. Default 60.

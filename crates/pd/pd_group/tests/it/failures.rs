@@ -158,13 +158,17 @@ fn leader_keeps_serving_while_all_members_are_paused_in_turn() {
     let timer = group.stepper.runtime().timer;
 
     let pause_in_turn = async |id: u64, position: u32| {
-        // All members stop at once, so that none is healthy while the leader is paused.
-        group.pause(id, PAUSE + PAUSE / 3 * position).await;
+        // All members stop at once and return at once. Members that ran while the leader is
+        // paused would rightly replace it.
+        let offset = PAUSE / 3 * position;
+        group.pause(id, PAUSE + offset).await;
 
         for _ in 0..CYCLES {
             timer.sleep(RUN).await;
             group.pause(id, PAUSE).await;
         }
+
+        group.pause(id, PAUSE - offset).await;
     };
 
     group.stepper.block_on(async {

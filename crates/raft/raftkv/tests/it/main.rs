@@ -5,6 +5,7 @@ mod conformance;
 mod drain;
 mod full_disk;
 mod panics;
+mod slow_disks;
 mod splits;
 mod status;
 mod stores;

@@ -204,9 +204,20 @@ pub(crate) fn start_with(
     store_id: u64,
     disks: Disks,
 ) -> RaftEngine<MemEngine> {
-    let start = parameters(config, stepper, network, store_id, disks);
-    let inbox = start.inbox.clone();
-    let engine = RaftEngine::start(start, &stepper.runtime()).unwrap();
+    let options = parameters(config, stepper, network, store_id, disks);
+
+    start_from(options, stepper, network)
+}
+
+/// Starts a store with changed [`parameters`], and connects it.
+pub(crate) fn start_from(
+    options: Options<MemEngine, MemoryLog>,
+    stepper: &Stepper,
+    network: &Arc<Network>,
+) -> RaftEngine<MemEngine> {
+    let store_id = options.store_id;
+    let inbox = options.inbox.clone();
+    let engine = RaftEngine::start(options, &stepper.runtime()).unwrap();
     let connected = Connected {
         engine: engine.clone(),
         inbox,

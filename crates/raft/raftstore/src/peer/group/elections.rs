@@ -55,6 +55,9 @@ impl<L: RaftLog> RaftGroup<L> {
     /// Returns whether the next tick would end the election timeout, but `extension` has not passed
     /// yet. At that end a leader checks its quorum, and any other peer campaigns.
     ///
+    /// Only a wait for the fsyncs of other peers is extended. A follower whose leader is silent
+    /// campaigns on time: that leader may be dead, and the pre-vote fails if it is not.
+    ///
     /// No lease depends on either: a leader's lease expires by its own clock, and a later campaign
     /// only keeps a follower's promise for longer.
     pub(in crate::peer) fn extends_election_timeout(
@@ -71,7 +74,7 @@ impl<L: RaftLog> RaftGroup<L> {
 
         let is_due = raft.election_elapsed + 1 >= ticks;
         let extended_since = self.timeout_extended_since.take().unwrap_or(now);
-        if !is_due {
+        if !is_due || !self.awaits_fsyncs() {
             return false;
         }
 
@@ -83,6 +86,22 @@ impl<L: RaftLog> RaftGroup<L> {
 
         self.timeout_extended_since = Some(extended_since);
         true
+    }
+
+    /// Returns whether this peer waits for messages that other peers send only after an fsync.
+    fn awaits_fsyncs(&self) -> bool {
+        let raft = &self.node.raft;
+
+        match raft.state {
+            // Heartbeat responses queue behind the followers' log writes, and a vote is persisted
+            // before it is sent.
+            StateRole::Leader | StateRole::Candidate => true,
+            StateRole::PreCandidate => false,
+            // It has voted in an election that is still running.
+            StateRole::Follower => {
+                raft.vote != raft::INVALID_ID && raft.leader_id == raft::INVALID_ID
+            }
+        }
     }
 
     /// Keeps the next tick of this leader from checking its quorum. The one after it would.
