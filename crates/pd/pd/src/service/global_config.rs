@@ -19,7 +19,7 @@ use super::events::Follower;
 use super::reply::{Cost, Rejection, header_error};
 use crate::access_control::{EtcdClaim, EtcdClaims, etcd_range};
 use crate::memory::{Connection, message_bytes};
-use crate::{Error, Result};
+use crate::{Error, Result, until_disconnected};
 
 /// The path of requests that name none.
 const DEFAULT_PATH: &str = "/global/config/";
@@ -227,7 +227,12 @@ async fn follow(
     let mut follower = Follower::new(shared, interest, req.get_revision()).await;
     loop {
         let next = match &mut follower {
-            Ok(follower) => follower.next(shared, &connection).await,
+            // Without events to send, the watch would otherwise outlive its client.
+            Ok(follower) => tokio::select! {
+                biased;
+                error = until_disconnected(&mut sink) => return Err(error),
+                next = follower.next(shared, &connection) => next,
+            },
             Err(error) => Err(error.clone()),
         };
         let mut response = WatchGlobalConfigResponse::default();

@@ -20,7 +20,7 @@ use super::reply::{Cost, Rejection};
 use super::{Service, Shared};
 use crate::access_control::{etcd_range, may_see_gap};
 use crate::memory::{Connection, message_bytes};
-use crate::{Error, Result};
+use crate::{Error, Result, until_disconnected};
 
 /// A response that carries this service's header.
 trait MetaReply: Message + Default {
@@ -193,7 +193,14 @@ async fn watch(
         Err(error) => return end(&service, error, sink).await,
     };
     loop {
-        let (batch, revision) = match follower.next(shared, &connection).await {
+        // Without events to send, the watch would otherwise outlive its client.
+        let next = tokio::select! {
+            biased;
+            error = until_disconnected(&mut sink) => return Err(error),
+            next = follower.next(shared, &connection) => next,
+        };
+
+        let (batch, revision) = match next {
             Ok(found) => found,
             Err(error) => return end(&service, error, sink).await,
         };
