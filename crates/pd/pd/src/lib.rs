@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod access_control;
+mod client_addresses;
 mod config;
 mod connection_slots;
 mod disconnect;

@@ -20,7 +20,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::{IntoRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, IntoRawFd as _, OwnedFd};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ use tokio::sync::watch;
 
 use crate::connection_slots::{ConnectionSlots, Slot};
 use crate::port::Backend;
-use crate::{Error, Result, http};
+use crate::{Error, Result, client_addresses, http};
 
 /// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -183,6 +183,7 @@ impl Dispatcher {
                 let backend = self.backend().await?;
                 return self.tunnel(
                     accepted.stream,
+                    peer,
                     identity,
                     accepted.certificate,
                     backend.grpc(),
@@ -202,7 +203,7 @@ impl Dispatcher {
         if is_http2 {
             // Taken out of the event loop: gRPC watches it from now on.
             let stream = stream.into_std()?;
-            adopt(backend.grpc(), stream.into());
+            adopt(backend.grpc(), stream.into(), peer);
         } else {
             self.serve_http(stream, None, None);
         }
@@ -252,6 +253,7 @@ impl Dispatcher {
     fn tunnel<S>(
         &self,
         mut outside: S,
+        peer: SocketAddr,
         identity: Identity,
         certificate: CertificateWatch,
         grpc: &SharedGrpc,
@@ -284,7 +286,7 @@ impl Dispatcher {
         };
         // A tunnel in use must not be closed to admit a new one.
         if self.tunnels.occupy_free(copying) {
-            adopt(grpc, theirs);
+            adopt(grpc, theirs, peer);
             Ok(())
         } else {
             Err(io::Error::other("too many encrypted connections"))
@@ -345,12 +347,14 @@ impl Dispatcher {
     }
 }
 
-/// Hands a connected socket to the gRPC server.
+/// Hands the connected socket of the client at `peer` to the gRPC server.
 #[allow(
     unsafe_code,
     reason = "gRPC takes a connection only as a bare descriptor"
 )]
-fn adopt(grpc: &Mutex<grpcio::Server>, socket: OwnedFd) {
+fn adopt(grpc: &Mutex<grpcio::Server>, socket: OwnedFd, peer: SocketAddr) {
+    client_addresses::record(socket.as_raw_fd(), peer);
+
     // SAFETY: gRPC requires a connected stream socket that no other code reads, writes or
     // closes. It is connected, because both callers made the descriptor from an accepted stream or
     // a socket pair. It is exclusively owned: `socket` was its only owner, since a `TcpStream`

@@ -20,7 +20,7 @@ use protobuf::Message;
 use runtime::Timer;
 use runtime::quota::{Quota, Reservation};
 
-use crate::{Error, Result};
+use crate::{Error, Result, client_addresses};
 
 /// The largest request or response that needs no room in the memory quota. It fits into the initial
 /// HTTP/2 window, so gRPC sends it without waiting for the client.
@@ -49,6 +49,7 @@ pub(crate) struct Memory {
 #[derive(Clone)]
 pub(crate) struct Connection {
     memory: Arc<Memory>,
+    /// The client's address, which names its share in errors and logs.
     peer: String,
 }
 
@@ -70,7 +71,7 @@ impl Memory {
     pub(crate) fn connection(self: &Arc<Self>, peer: String) -> Connection {
         Connection {
             memory: Arc::clone(self),
-            peer,
+            peer: client_addresses::resolve(peer),
         }
     }
 
