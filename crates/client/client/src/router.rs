@@ -130,6 +130,13 @@ impl Router {
         self.ask_pd(&mut self.attempts(), request).await
     }
 
+    /// Returns whether a range deletion, an ingest or a recovery may have changed a request key
+    /// after `ts`.
+    pub(crate) async fn has_gap_since(&self, key: &[u8], ts: TimeStamp) -> Result<bool> {
+        let request = || self.cluster.pd.has_gap_since(key, ts);
+        self.ask_pd(&mut self.attempts(), request).await
+    }
+
     /// Fails if GC may have removed versions that a read at `ts` needed. The read has finished.
     async fn check_safe_point(&self, ts: TimeStamp, attempts: &mut Attempts<'_>) -> Result<()> {
         let request = || self.safe_points.fresh().boxed();

@@ -56,6 +56,12 @@ pub trait PlacementDriver: Send + Sync + 'static {
     /// Returns the GC safe point that applies to a keyspace, or to a cluster without keyspaces.
     fn gc_safe_point(&self, keyspace: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>>;
 
+    /// Returns whether a range deletion, an ingest or a recovery may have changed a request key
+    /// after `ts`. A cluster that records none of them has no gaps.
+    fn has_gap_since(&self, _key: &[u8], _ts: TimeStamp) -> BoxFuture<'_, Result<bool, CallError>> {
+        ready(Ok(false)).boxed()
+    }
+
     /// Sets a barrier. If GC may have passed it, returns the oldest timestamp that is still safe.
     /// Only a watch needs this.
     fn set_gc_barrier(&self, _: &GcBarrier) -> BoxFuture<'_, Result<Option<TimeStamp>, CallError>> {

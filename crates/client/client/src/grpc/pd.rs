@@ -1,5 +1,6 @@
 //! The calls to PD, on top of `pd_client`, which follows the leader and batches timestamp requests.
 
+use cluster_control::gap_records;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
@@ -107,6 +108,16 @@ impl PlacementDriver for GrpcPd {
     fn gc_safe_point(&self, keyspace: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
         let safe_point = self.safe_point_of(keyspace);
         safe_point.map(|result| result.map_err(call_error)).boxed()
+    }
+
+    fn has_gap_since(&self, key: &[u8], ts: TimeStamp) -> BoxFuture<'_, Result<bool, CallError>> {
+        let only_key = KeyRange::new(key, &[key, b"\0"].concat());
+
+        let lookup = async move {
+            let records = self.scan_metadata(gap_records::after(ts)).await?;
+            Ok(gap_records::why_past_is_gone(&records, &only_key, ts).is_some())
+        };
+        lookup.boxed()
     }
 
     fn scan_metadata(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>, CallError>> {

@@ -16,7 +16,8 @@
 //! 2. Otherwise the committer ends the transaction as any other client would after its TTL
 //!    ([`LockResolver::settle`](crate::lock_resolver::LockResolver::settle)). That finds the
 //!    commit, or makes it impossible.
-//! 3. "No commit found" counts only if GC cannot have removed the commit record.
+//! 3. "No commit found" counts only if neither GC nor a range deletion can have removed the commit
+//!    record.
 //! 4. If any of this fails, the outcome is undetermined. The committer then must not roll back a
 //!    single key: that could tear a committed transaction.
 //!
@@ -184,9 +185,14 @@ impl Committer {
 
         // A 1PC request whose response was lost may have committed the keys earlier. The commit of
         // the primary key succeeds then too, and does not name the real timestamp.
-        match self.settle().await? {
+        let resolver = self.primary.client.resolver();
+
+        match resolver
+            .settle(self.primary.start_ts, &self.primary.key)
+            .await?
+        {
             Outcome::Committed(real_commit_ts) => Ok(real_commit_ts),
-            // A range deletion has removed the commit record since.
+            // A range deletion or GC has removed the commit record since.
             Outcome::RolledBack => Ok(commit_ts),
         }
     }
@@ -212,7 +218,17 @@ impl Committer {
         } = &self.primary;
 
         let outcome = client.resolver().settle(*start_ts, key).await?;
-        if outcome == Outcome::RolledBack && self.router().gc_safe_point().await? > *start_ts {
+        if outcome != Outcome::RolledBack {
+            return Ok(outcome);
+        }
+
+        // The gaps come first: PD drops their records once the safe point has passed them.
+        if self.router().has_gap_since(key, *start_ts).await? {
+            let reason = "a range with the primary key was deleted or replaced meanwhile";
+            return Err(Error::Undetermined(reason.to_owned()));
+        }
+
+        if self.router().gc_safe_point().await? > *start_ts {
             let reason = "the GC safe point has passed the transaction";
             return Err(Error::Undetermined(reason.to_owned()));
         }

@@ -261,6 +261,25 @@ fn missing_commit_record_proves_nothing_below_the_gc_safe_point() {
 }
 
 #[test]
+fn missing_commit_record_proves_nothing_after_a_range_deletion() {
+    let world = Protocol::OnePhase.world(1);
+
+    // The client cannot tell a lost request from a commit whose record has been deleted.
+    let pd = world.pd.clone();
+    let client = world.client_with(move |request| match request {
+        Request::Prewrite(_) => {
+            pd.last_gap_ts
+                .store(pd.now().into_inner(), Ordering::Relaxed);
+            Delivery::RequestLost
+        }
+        _ => Delivery::Served,
+    });
+
+    let result = world.run(write_keys(&client, TransactionOptions::optimistic()));
+    assert!(matches!(result, Err(Error::Undetermined(_))), "{result:?}");
+}
+
+#[test]
 fn dropped_future_is_atomic_and_releases_its_locks() {
     let modes = [
         TransactionOptions::optimistic(),

@@ -98,6 +98,7 @@ impl World {
             engine: engine.clone(),
             last_ts: AtomicU64::new(0),
             safe_point: AtomicU64::new(0),
+            last_gap_ts: AtomicU64::new(0),
             region_lookups: AtomicU64::new(0),
         });
 
@@ -221,6 +222,8 @@ pub(crate) struct Pd {
     engine: RegionEngine,
     last_ts: AtomicU64,
     pub(crate) safe_point: AtomicU64,
+    /// When all keys were last deleted as a range.
+    pub(crate) last_gap_ts: AtomicU64,
     pub(crate) region_lookups: AtomicU64,
 }
 
@@ -269,6 +272,13 @@ impl PlacementDriver for Pd {
 
     fn gc_safe_point(&self, _: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
         ready(Ok(self.safe_point.load(Ordering::Relaxed).into())).boxed()
+    }
+
+    fn has_gap_since(&self, _: &[u8], ts: TimeStamp) -> BoxFuture<'_, Result<bool, CallError>> {
+        ready(Ok(
+            self.last_gap_ts.load(Ordering::Relaxed) > ts.into_inner()
+        ))
+        .boxed()
     }
 }
 
