@@ -17,6 +17,9 @@ const STORE: u32 = 60_001;
 const OPERATOR: u32 = 60_002;
 const OUTSIDER: u32 = 60_003;
 
+/// Unlike `/tmp`, it is on a disk, and has room for the copies of the programs.
+const PUBLIC_TMPDIR: &str = "/var/tmp";
+
 /// Returns the arguments with which `setpriv` runs a program as `user`, in one further group.
 fn identity(user: u32, further_group: u32) -> [String; 3] {
     [
@@ -26,8 +29,9 @@ fn identity(user: u32, further_group: u32) -> [String; 3] {
     ]
 }
 
+/// Other users must reach the directory, so it is not in `TMPDIR`, which may be private.
 fn directory_with_mode(mode: u32) -> TempDir {
-    let directory = TempDir::new().unwrap();
+    let directory = TempDir::with_prefix_in("tikv-test-", PUBLIC_TMPDIR).unwrap();
     fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
     directory
 }
@@ -54,9 +58,7 @@ async fn operator_reads_the_log_that_a_store_of_another_user_writes() {
         .arg(programs.path())
         .output();
     if !probe.is_ok_and(|output| output.status.success()) {
-        return skip::skip(Missing::Program(
-            "setpriv, as root and with a public TMPDIR",
-        ));
+        return skip::skip(Missing::Program("setpriv, as root"));
     }
 
     let server_program = install(&binaries::tikv_server().unwrap(), programs.path());
@@ -65,7 +67,7 @@ async fn operator_reads_the_log_that_a_store_of_another_user_writes() {
     // The systemd unit has this umask.
     let launcher = programs.path().join("store.sh");
     let script = format!(
-        "umask 077\nexec setpriv {} '{}' \"$@\"\n",
+        "umask 077\nunset TMPDIR\nexec setpriv {} '{}' \"$@\"\n",
         identity(STORE, STORE).join(" "),
         server_program.display()
     );
@@ -88,7 +90,8 @@ async fn operator_reads_the_log_that_a_store_of_another_user_writes() {
         command.args(identity).arg(&ctl_program);
         command.arg("--pd").arg(server.pd_endpoints().join(","));
 
-        // The profiles of root are private.
+        // The profiles of root are private, and so may be its temporary directory.
+        command.env_remove("TMPDIR");
         command.env("HOME", programs.path());
         command.env_remove("XDG_CONFIG_HOME");
 
