@@ -72,9 +72,10 @@ pub(crate) enum CertOp {
 /// The options that node and client certificates share.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// How long the certificate is valid; it never outlives the CA
-    #[arg(long, value_name = "TIME", default_value = "365d")]
-    pub(crate) lifetime: ReadableDuration,
+    /// How long the certificate is valid; it never outlives the CA. By default 365d, or as long as
+    /// the certificate that it renews, if that is longer
+    #[arg(long, value_name = "TIME")]
+    pub(crate) lifetime: Option<ReadableDuration>,
     /// Replace an existing certificate, and keep its private key
     #[arg(long)]
     pub(crate) renew: bool,

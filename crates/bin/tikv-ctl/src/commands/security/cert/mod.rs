@@ -26,6 +26,9 @@ use crate::flags::cert::{CertArgs, CertOp, IssueArgs};
 use crate::text::output::Output;
 use crate::{print, print_notice};
 
+/// How long a certificate is valid without `--lifetime`.
+const LIFETIME_DEFAULT: ReadableDuration = ReadableDuration::hours(365 * 24);
+
 /// How long the certificates of [`create_set`] are valid. Their CA lasts twice as long.
 const SET_LIFETIME: Duration = Duration::from_secs(5 * 365 * 24 * 60 * 60);
 
@@ -141,7 +144,7 @@ fn fill(
     create_ca(directory, ReadableDuration(2 * SET_LIFETIME), now)?;
 
     let issue = IssueArgs {
-        lifetime: ReadableDuration(SET_LIFETIME),
+        lifetime: Some(ReadableDuration(SET_LIFETIME)),
         renew: false,
     };
     for name in nodes {
@@ -227,7 +230,17 @@ fn create(
         x509::new_key()?
     };
 
-    let mut validity = Validity::new(now, issue.lifetime.0)?;
+    let lifetime = issue.lifetime.unwrap_or(LIFETIME_DEFAULT);
+    let mut validity = Validity::new(now, lifetime.0)?;
+
+    // A renewal that only adds a host must not bring the expiry forward.
+    if issue.renew
+        && issue.lifetime.is_none()
+        && let Ok(old_chain) = directory.certificates(name)
+    {
+        validity.expires = validity.expires.max(x509::expiry(&old_chain[0])?);
+    }
+
     let ca_expiry = x509::expiry(&authority.certificate)?;
     ensure!(ca_expiry > now, "the CA has expired at {ca_expiry}");
 

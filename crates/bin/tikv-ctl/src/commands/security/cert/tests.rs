@@ -12,7 +12,7 @@ use super::*;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CA_DAYS: u32 = 100;
 const NEW: IssueArgs = IssueArgs {
-    lifetime: ReadableDuration(DAY.saturating_mul(10)),
+    lifetime: Some(ReadableDuration(DAY.saturating_mul(10))),
     renew: false,
 };
 const RENEW: IssueArgs = IssueArgs { renew: true, ..NEW };
@@ -88,7 +88,7 @@ fn existing_files_are_not_replaced() {
 
     let error = site.create_client("app", NEW, day(1)).unwrap_err();
     assert!(error.to_string().contains("pass --renew"), "{error}");
-    create_ca(&site.directory, NEW.lifetime, day(1)).unwrap_err();
+    create_ca(&site.directory, ReadableDuration(DAY), day(1)).unwrap_err();
 
     assert_eq!((site.files_of(CA_NAME), site.files_of("app")), before);
 }
@@ -105,6 +105,26 @@ fn renewal_extends_a_certificate_and_keeps_its_key() {
 
     assert!(site.problems(day(11)).is_empty());
     assert_eq!(site.files_of("app").1, key);
+}
+
+#[test]
+fn renewal_shortens_a_certificate_only_on_request() {
+    let home = TempDir::new().unwrap();
+    let directory = Directory::new(home.path().join("certs"), None);
+    create_ca(&directory, ReadableDuration(DAY * 2_000), day(0)).unwrap();
+
+    let expiry_after = |renew: bool, days: Option<u32>| {
+        let lifetime = days.map(|days| ReadableDuration(DAY * days));
+        let issue = IssueArgs { lifetime, renew };
+
+        let certificate = create(&directory, "app", &Purpose::Client, issue, day(0)).unwrap();
+        x509::expiry(&certificate).unwrap()
+    };
+
+    assert_eq!(expiry_after(false, Some(1_000)), day(1_000));
+    assert_eq!(expiry_after(true, None), day(1_000));
+    assert_eq!(expiry_after(true, Some(10)), day(10));
+    assert_eq!(expiry_after(true, None), day(365));
 }
 
 #[test]
@@ -125,7 +145,7 @@ fn certificate_of_a_new_ca_does_not_replace_its_key() {
     let home = TempDir::new().unwrap();
     let directory = Directory::new(home.path().into(), Some(home.path().join("ca.pem")));
 
-    let error = create_ca(&directory, NEW.lifetime, day(0)).unwrap_err();
+    let error = create_ca(&directory, ReadableDuration(DAY), day(0)).unwrap_err();
 
     assert!(error.to_string().contains("--ca-key"), "{error}");
 }
