@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use online_config::{ConfigProblem, ReadableDuration};
 use schemars::JsonSchema;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 const ROTATION_PERIOD_DEFAULT: ReadableDuration = ReadableDuration::hours(7 * 24);
@@ -54,12 +55,28 @@ pub enum MasterKeyConfig {
 /// A master key as files have it. Those of TiKV and PD may leave the table empty, or list the keys
 /// of all types with empty values. [`Config::validate`] finds a key that a cipher lacks.
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct MasterKeyTable {
     #[serde(rename = "type")]
     kind: MasterKeyKind,
     path: PathBuf,
     command: Vec<String>,
+
+    // The keys of TiKV's KMS clients, which have no effect here.
+    #[serde(rename = "key-id")]
+    _key_id: IgnoredAny,
+    #[serde(rename = "region")]
+    _region: IgnoredAny,
+    #[serde(rename = "endpoint")]
+    _endpoint: IgnoredAny,
+    #[serde(rename = "vendor")]
+    _vendor: IgnoredAny,
+    #[serde(rename = "aws")]
+    _aws: IgnoredAny,
+    #[serde(rename = "azure")]
+    _azure: IgnoredAny,
+    #[serde(rename = "gcp")]
+    _gcp: IgnoredAny,
 }
 
 #[derive(Default, Deserialize)]
@@ -79,6 +96,7 @@ impl From<MasterKeyTable> for MasterKeyConfig {
             kind,
             path,
             command,
+            ..
         } = table;
 
         match kind {
@@ -211,7 +229,7 @@ mod tests {
     #[test_case("master-key = {}", &["master-key.type"])]
     #[test_case("master-key = { type = '', path = '', key-id = '' }", &["master-key.type"])]
     #[test_case("master-key = { path = 'key' }", &["master-key.type"])]
-    #[test_case("master-key = { type = 'file', paht = 'key' }", &["master-key.path"])]
+    #[test_case("master-key = { type = 'file' }", &["master-key.path"])]
     #[test_case("master-key = { type = 'program' }", &["master-key.command"])]
     #[test_case("master-key = { type = 'kms', key-id = 'a', region = 'b' }", &["master-key.type"])]
     #[test_case("master-key = { type = 'file', path = 'key' }", &[])]
@@ -225,6 +243,17 @@ mod tests {
         let encrypted: Config = toml::from_str(&format!("{CIPHER}{settings}")).unwrap();
         let keys = Vec::from_iter(encrypted.validate().into_iter().map(|problem| problem.key));
         assert_eq!(keys, expected);
+    }
+
+    #[test]
+    fn unknown_key_of_a_master_key_is_rejected() {
+        let settings = "master-key = { type = 'file', path = 'key', passphrase = 'secret' }";
+        let error = toml::from_str::<Config>(settings).unwrap_err();
+
+        assert!(
+            error.to_string().contains("unknown field `passphrase`"),
+            "{error}"
+        );
     }
 
     #[test_case("", &[])]
