@@ -10,7 +10,7 @@ use futures::TryStreamExt as _;
 use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse};
 use serde_json::json;
 use tempfile::TempDir;
-use test_cluster::{TikvServer, pd_api};
+use test_cluster::{PdServer, TikvServer, pd_api};
 use test_tools::object_server::ObjectServer;
 
 use crate::bulk::store::files_below;
@@ -48,36 +48,47 @@ async fn only_one_of_two_racing_backups_succeeds() {
     );
 }
 
-#[tokio::test]
-async fn store_writes_a_backup_only_to_an_allowed_place() {
-    let allowed = TempDir::new().unwrap();
-    let other = TempDir::new().unwrap();
-
-    let config = format!("[backup]\nallowed-storage = [{:?}]", allowed.path());
-    let server = TikvServer::builder().config(&config).start().await.unwrap();
-    let client = connect(&server).await;
+/// Commits a key, and asks the store to back it up, as any client could.
+async fn back_up_to(server: &TikvServer, directory: &TempDir) -> Vec<BackupResponse> {
+    let client = connect(server).await;
     commit(&client, &[("k", "v")]).await;
+    let ts = client.timestamp().await.unwrap();
+
+    let mut request = BackupRequest::default();
+    request.set_end_version(ts.into_inner());
+    request.mut_storage_backend().mut_local().path = directory.path().display().to_string();
 
     let store = BackupClient::new(channel(&server.client_address().to_string()));
-    let ts = client.timestamp().await.unwrap();
-    let back_up_to = async |directory: &TempDir| {
-        let mut request = BackupRequest::default();
-        request.set_end_version(ts.into_inner());
-        request.mut_storage_backend().mut_local().path = directory.path().display().to_string();
+    store.backup(&request).unwrap().try_collect().await.unwrap()
+}
 
-        let responses = store.backup(&request).unwrap();
-        responses
-            .try_collect::<Vec<BackupResponse>>()
-            .await
-            .unwrap()
-    };
+async fn assert_store_refuses_a_new_directory(server: &TikvServer) {
+    let directory = TempDir::new().unwrap();
+    let responses = back_up_to(server, &directory).await;
 
-    let responses = back_up_to(&other).await;
     let rejection = responses[0].get_error().get_msg();
     assert!(rejection.contains("backup.allowed-storage"), "{rejection}");
-    assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
 
-    let responses = back_up_to(&allowed).await;
+#[tokio::test]
+async fn store_writes_a_backup_only_to_an_allowed_place() {
+    // The server takes every host name but `localhost` for one beyond loopback. This one resolves
+    // to 127.0.0.1, so the test opens no port to the network.
+    const BEYOND_LOOPBACK: &str = "security.insecure = true\napi.addr = '127.1:0'";
+
+    // Without a list, such a store allows no place. Its own PD would wait for `tikv-ctl init`.
+    let pd = PdServer::start().await.unwrap();
+    let builder = TikvServer::builder().pd_endpoints(pd.address().to_string());
+    let by_default = builder.config(BEYOND_LOOPBACK).start().await.unwrap();
+    assert_store_refuses_a_new_directory(&by_default).await;
+
+    let allowed = TempDir::new().unwrap();
+    let config = format!("[backup]\nallowed-storage = [{:?}]", allowed.path());
+    let with_list = TikvServer::builder().config(&config).start().await.unwrap();
+    assert_store_refuses_a_new_directory(&with_list).await;
+
+    let responses = back_up_to(&with_list, &allowed).await;
     assert!(!files_below(allowed.path()).is_empty(), "{responses:?}");
 }
 
