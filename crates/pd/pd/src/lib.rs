@@ -35,8 +35,8 @@ pub use http::{HttpRoute, ROUTES as HTTP_ROUTES, http_rules, local_routes, profi
 pub use instance::{PdInstance, RegionHeartbeats};
 pub use members::Group;
 pub use memory::{
-    CONNECTION_SHARE_DIVISOR, READ_BYTES_PER_SECOND_MIN, READ_TIME_BASE, ROOM_WAIT_MAX,
-    SMALL_MESSAGE_BYTES, WATCHER_BYTES_MAX,
+    CONNECTION_SHARE_DIVISOR, Connection, Memory, READ_BYTES_PER_SECOND_MIN, READ_TIME_BASE,
+    ROOM_WAIT_MAX, SMALL_MESSAGE_BYTES, WATCHER_BYTES_MAX,
 };
 pub use online::OnlineSettings;
 pub use pd_etcd::{Error, FatalHandler, Result};

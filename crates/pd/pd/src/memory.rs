@@ -38,7 +38,7 @@ pub const READ_BYTES_PER_SECOND_MIN: usize = 1 << 20;
 pub const WATCHER_BYTES_MAX: usize = 16 << 20;
 
 /// PD's memory quota, as all connections share it.
-pub(crate) struct Memory {
+pub struct Memory {
     quota: Quota,
     timer: Timer,
     /// Held from the check for room until a large response is built.
@@ -47,7 +47,7 @@ pub(crate) struct Memory {
 
 /// The account of one connection.
 #[derive(Clone)]
-pub(crate) struct Connection {
+pub struct Connection {
     memory: Arc<Memory>,
     /// The client's address, which names its share in errors and logs.
     peer: String,
@@ -59,7 +59,8 @@ pub(crate) fn message_bytes<M: Message>(message: &M) -> usize {
 }
 
 impl Memory {
-    pub(crate) fn new(quota: Quota, timer: Timer) -> Arc<Memory> {
+    /// Creates the accounts of one gRPC server, which charge `quota`.
+    pub fn new(quota: Quota, timer: Timer) -> Arc<Memory> {
         Arc::new(Memory {
             quota,
             timer,
@@ -68,7 +69,7 @@ impl Memory {
     }
 
     /// Returns the account of the connection that gRPC calls `peer`.
-    pub(crate) fn connection(self: &Arc<Self>, peer: String) -> Connection {
+    pub fn connection(self: &Arc<Self>, peer: String) -> Connection {
         Connection {
             memory: Arc::clone(self),
             peer: client_addresses::resolve(peer),
@@ -117,8 +118,12 @@ impl Connection {
         probe.map(drop).map_err(Error::MemoryQuota)
     }
 
-    /// Charges a large response, or fails if the share or the quota is full.
-    pub(crate) fn admit(&self, bytes: usize) -> Result<Option<Reservation>> {
+    /// Charges a large response.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::MemoryQuota`] if the share or the quota is full.
+    pub fn admit(&self, bytes: usize) -> Result<Option<Reservation>> {
         if bytes <= SMALL_MESSAGE_BYTES {
             return Ok(None);
         }
@@ -177,9 +182,11 @@ impl Connection {
 
     /// Runs `sending`, which sends responses of `bytes`, and charges them until it completes.
     ///
+    /// # Errors
+    ///
     /// If the client does not read them in time, this fails as if the client had left. The caller
-    /// then drops its sink, which cancels the call and frees gRPC's copy.
-    pub(crate) async fn until_read<E: From<grpcio::Error>>(
+    /// must then drop its sink, which cancels the call and frees gRPC's copy.
+    pub async fn until_read<E: From<grpcio::Error>>(
         &self,
         bytes: usize,
         sending: impl Future<Output = std::result::Result<(), E>>,

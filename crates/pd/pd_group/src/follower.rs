@@ -5,6 +5,9 @@
 //! An election takes about 1 s. Calls wait for it to finish, so that clients do not notice it. A
 //! member that is partitioned from all others fails calls at once, so that its clients try another
 //! member.
+//!
+//! The leader counts a response as read once this member has it. So a large response is charged to
+//! the client's connection here, until the client has read it.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -25,7 +28,9 @@ use grpcio::{
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvproto::pdpb::{GetMembersRequest, ReportMinResolvedTsRequest, StoreHeartbeatRequest};
-use pd::{Backend, PdConfig, Result, guard_routes, rpc_table, until_disconnected};
+use pd::{
+    Backend, Connection, Memory, PdConfig, Result, guard_routes, rpc_table, until_disconnected,
+};
 use runtime::{Runtime, Timer};
 use security::{
     CALLER_HEADER, Caller, Gate, RECIPIENT_HEADER, Recipient, Security, fallback_addresses,
@@ -70,6 +75,22 @@ struct Leader {
     recipient: Recipient,
 }
 
+/// Why a call has not ended normally.
+#[derive(Debug)]
+enum Failure {
+    /// The client gets this status.
+    Status(RpcStatus),
+    /// The client has left or does not read, so the call is cancelled. A status would wait behind
+    /// the unread response, and keep it in memory.
+    Undeliverable,
+}
+
+impl From<RpcStatus> for Failure {
+    fn from(status: RpcStatus) -> Failure {
+        Failure::Status(status)
+    }
+}
+
 /// Serves clients while this member is not the PD leader.
 pub(crate) struct Follower<E: KvEngine> {
     pub(crate) roster: Arc<Roster<E>>,
@@ -87,16 +108,21 @@ impl<E: KvEngine> Follower<E> {
     ) -> Result<Backend> {
         let this = Arc::new(self);
         let gate = Gate::of(&config.security);
+        let memory = Memory::new(config.memory.clone(), runtime.timer.clone());
+
         let mut service = ServiceBuilder::new();
         for method in METHODS.iter() {
             let this = Arc::clone(&this);
             let gate = gate.clone();
+            let memory = Arc::clone(&memory);
+
             service = service.add_duplex_streaming_handler(method, move |ctx, requests, sink| {
                 let caller = gate.caller(&ctx);
                 let channel_cluster = Recipient::cluster_of_call(&ctx);
+                let connection = memory.connection(ctx.peer());
 
                 let this = Arc::clone(&this);
-                ctx.spawn(this.handle(method, caller, channel_cluster, requests, sink));
+                ctx.spawn(this.handle(method, caller, channel_cluster, connection, requests, sink));
             });
         }
 
@@ -125,6 +151,7 @@ impl<E: KvEngine> Follower<E> {
         method: &'static AnyMethod,
         caller: Option<Caller>,
         channel_cluster: Option<u64>,
+        connection: Connection,
         mut requests: RequestStream<Vec<u8>>,
         mut sink: DuplexSink<Vec<u8>>,
     ) {
@@ -140,7 +167,17 @@ impl<E: KvEngine> Follower<E> {
             // The bytes encode `SERVING`. An empty response would mean `UNKNOWN`.
             HEALTH => respond_unary(&mut requests, &mut sink, vec![8, 1]).await,
             REGISTER => self.register(caller, &mut requests, &mut sink).await,
-            _ => self.forward(method, caller, &mut requests, &mut sink).await,
+            _ => {
+                let forwarding =
+                    self.forward(method, caller, &connection, &mut requests, &mut sink);
+
+                match forwarding.await {
+                    Ok(()) => Ok(()),
+                    Err(Failure::Status(status)) => Err(status),
+                    // Dropping the sink cancels the call.
+                    Err(Failure::Undeliverable) => return,
+                }
+            }
         };
         finish(result, requests, sink).await;
     }
@@ -241,9 +278,10 @@ impl<E: KvEngine> Follower<E> {
         &self,
         method: &AnyMethod,
         caller: Option<Caller>,
+        connection: &Connection,
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
-    ) -> std::result::Result<(), RpcStatus> {
+    ) -> std::result::Result<(), Failure> {
         let leader = self.leader().await?;
         let channel = self.channels.to(leader.recipient, &leader.url);
         let client = Client::new(channel.map_err(status_of)?);
@@ -284,13 +322,16 @@ impl<E: KvEngine> Follower<E> {
                 let next = tokio::select! {
                     biased;
                     next = responses.try_next() => next.map_err(on_failure)?,
-                    error = until_disconnected(sink) => return Err(status_of(error)),
+                    _ = until_disconnected(sink) => return Err(Failure::Undeliverable),
                 };
 
-                match next {
-                    Some(response) => send(sink, response).await?,
-                    None => return Ok(()),
-                }
+                let Some(response) = next else {
+                    return Ok(());
+                };
+
+                let bytes = response.len();
+                let sending = sink.send((response, WriteFlags::default()));
+                relay(connection, bytes, sending).await?;
             }
         });
         let forwarded = Box::pin(async {
@@ -306,9 +347,10 @@ impl<E: KvEngine> Follower<E> {
         }
         match select(forwarded, Box::pin(self.replaced(&leader.url))).await {
             Either::Left((result, _)) => result,
-            Either::Right(_) => Err(unavailable(
-                "not leader: another PD member is now the leader".to_owned(),
-            )),
+            Either::Right(_) => {
+                let reason = "not leader: another PD member is now the leader";
+                Err(unavailable(reason.to_owned()).into())
+            }
         }
     }
 
@@ -392,6 +434,25 @@ async fn exchange(
     Ok(sender.send_request(request).await?.map(Body::new))
 }
 
+/// Runs `sending`, which passes a response of `bytes` on to the client, if its connection has room.
+///
+/// A response cannot wait for room, because it is in memory already. The leader has executed the
+/// request by then, so the status is `UNAVAILABLE`: clients take the outcome of a write as unknown,
+/// repeat a read, and resume a watch.
+async fn relay(
+    connection: &Connection,
+    bytes: usize,
+    sending: impl Future<Output = grpcio::Result<()>>,
+) -> std::result::Result<(), Failure> {
+    if let Err(error) = connection.admit(bytes) {
+        let reason = format!("failed to forward the response of the PD leader: {error}");
+        return Err(unavailable(reason).into());
+    }
+
+    let sent = connection.until_read(bytes, sending).await;
+    sent.map_err(|_| Failure::Undeliverable)
+}
+
 /// Responds to a unary call, ignoring its request.
 async fn respond_unary(
     requests: &mut RequestStream<Vec<u8>>,
@@ -434,9 +495,44 @@ fn status_of(error: grpcio::Error) -> RpcStatus {
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt as _;
+    use runtime::Stepper;
+    use runtime::quota::Quota;
     use test_case::test_case;
 
     use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn unread_response_blocks_large_responses_of_its_connection_until_it_is_cancelled() {
+        let stepper = Stepper::new(1);
+        let quota = Quota::root("pd", 8 * MIB);
+        let memory = Memory::new(quota.clone(), stepper.runtime().timer);
+        let careless = memory.connection("careless".to_owned());
+        let other = memory.connection("other".to_owned());
+        let read_at_once = |connection: &Connection, bytes: usize| {
+            stepper.block_on(relay(connection, bytes, ready(Ok(()))))
+        };
+
+        let mut unread = Box::pin(relay(&careless, 3 * MIB, pending()));
+        assert!(unread.as_mut().now_or_never().is_none());
+
+        assert!(read_at_once(&other, MIB).is_ok());
+        assert!(read_at_once(&careless, 100).is_ok());
+
+        let Err(Failure::Status(status)) = read_at_once(&careless, MIB) else {
+            panic!("a response beyond the share was forwarded");
+        };
+        assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
+        assert!(status.message().contains("`careless` exceeded"));
+
+        let outcome = stepper.block_on(unread);
+        assert!(matches!(outcome, Err(Failure::Undeliverable)));
+        assert_eq!(quota.used(), 0);
+    }
 
     #[test_case(RpcStatusCode::CANCELLED => RpcStatusCode::UNAVAILABLE; "change of role")]
     #[test_case(RpcStatusCode::NOT_FOUND => RpcStatusCode::NOT_FOUND; "error of the leader")]
