@@ -19,7 +19,8 @@
 //!
 //! The writer applies a large deletion of clients' etcd keys in steps, and lets readers in between
 //! them: a gRPC thread that waits for the lock serves no timestamps. [`Cluster::read`] may
-//! therefore see a part of such a deletion, but [`Cluster::read_durable`] never does.
+//! therefore see a part of such a deletion, but [`Cluster::read_durable`] never does. The writer
+//! also frees compacted history in steps, which no reader can tell.
 //!
 //! If there are many regions, the writer loads them in pages between its groups, so that a new PD
 //! leader serves timestamps at once. Readers of regions wait for [`Cluster::regions_loaded`].
@@ -55,8 +56,8 @@ const REGIONS_AT_START: usize = 16_384;
 /// The pause between two pages of regions, in which readers get the lock.
 const PAGE_PAUSE: Duration = Duration::from_millis(1);
 
-/// The number of etcd keys that the writer deletes before it lets readers in.
-const DELETIONS_PER_STEP: usize = 1024;
+/// The number of etcd keys that the writer deletes or compacts before it lets readers in.
+const KEYS_PER_STEP: usize = 1024;
 /// The prefix of PD's own documents in the etcd store.
 const DOCUMENTS_PREFIX: &[u8] = b"/pd/";
 
@@ -401,15 +402,16 @@ impl Writer {
             shared.applied = group.number;
         }
 
-        shared.is_deleting = changes.iter().all(deletes_client_key);
-        for (index, change) in changes.into_iter().enumerate() {
-            if shared.is_deleting && index > 0 && index.is_multiple_of(DELETIONS_PER_STEP) {
-                RwLockWriteGuard::bump(&mut shared);
+        match changes[..] {
+            [
+                Change::Etcd(EtcdChange::Compact {
+                    revision, current, ..
+                }),
+            ] => {
+                compact_in_steps(&mut shared, revision, current);
             }
-
-            shared.state.apply(change);
+            _ => apply_changes(&mut shared, changes),
         }
-        shared.is_deleting = false;
 
         Ok(reply)
     }
@@ -439,6 +441,31 @@ impl Writer {
             self.durable.send_replace(number);
         }
         Ok(())
+    }
+}
+
+/// Applies the changes of one plan. Readers get the lock only within a deletion of clients' keys.
+fn apply_changes(shared: &mut RwLockWriteGuard<'_, Shared>, changes: Vec<Change>) {
+    shared.is_deleting = changes.iter().all(deletes_client_key);
+
+    for (index, change) in changes.into_iter().enumerate() {
+        if shared.is_deleting && index > 0 && index.is_multiple_of(KEYS_PER_STEP) {
+            RwLockWriteGuard::bump(shared);
+        }
+
+        shared.state.apply(change);
+    }
+
+    shared.is_deleting = false;
+}
+
+/// Applies an [`EtcdChange::Compact`], and lets readers in while it frees the history.
+fn compact_in_steps(shared: &mut RwLockWriteGuard<'_, Shared>, revision: i64, current: i64) {
+    shared.state.etcd_mut().begin_compaction(revision, current);
+
+    while shared.state.etcd().is_compacting() {
+        RwLockWriteGuard::bump(shared);
+        shared.state.etcd_mut().continue_compaction(KEYS_PER_STEP);
     }
 }
 

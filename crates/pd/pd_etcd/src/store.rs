@@ -149,9 +149,9 @@ pub struct EtcdState {
     pub(super) log: VecDeque<LogEntry>,
     pub(super) revision: i64,
     pub(super) compacted: i64,
-    /// The keys with unreadable versions that a crash kept the last compaction from deleting. They
-    /// are not in the log, so the next compaction finds them here.
-    uncompacted_keys: BTreeSet<Arc<[u8]>>,
+    /// The keys that may still have unreadable versions, some of them repeatedly. A compaction in
+    /// progress has not reached them, or a crash has kept the last one from deleting their records.
+    uncompacted_keys: Vec<Arc<[u8]>>,
     pub(super) leases: Leases,
     /// Bytes of the current versions.
     live_bytes: usize,
@@ -205,7 +205,7 @@ impl EtcdState {
             log: VecDeque::new(),
             revision: 1,
             compacted: 0,
-            uncompacted_keys: BTreeSet::new(),
+            uncompacted_keys: Vec::new(),
             leases: Leases::default(),
             live_bytes: 0,
             total_bytes: 0,
@@ -325,7 +325,10 @@ impl EtcdState {
             EtcdChange::Write(position, write) => self.apply_write(position, write),
             EtcdChange::Compact {
                 revision, current, ..
-            } => self.apply_compact(revision, current),
+            } => {
+                self.begin_compaction(revision, current);
+                self.continue_compaction(usize::MAX);
+            }
             EtcdChange::LeaseGrant {
                 id,
                 ttl,
@@ -402,36 +405,64 @@ impl EtcdState {
                 }),
             }
         } else if leaves_history {
-            self.uncompacted_keys.insert(key);
+            self.uncompacted_keys.push(key);
         }
     }
 
-    fn apply_compact(&mut self, revision: i64, current: i64) {
-        for key in self.keys_to_compact(revision) {
-            let Some(versions) = self.keys.get_mut(&key) else {
-                continue;
-            };
-            let count = unreadable_before(versions, revision);
-            for version in versions.drain(..count) {
-                self.total_bytes -= version_bytes(&key, &version);
-            }
-            if versions.is_empty() {
-                self.keys.remove(&key);
-            } else if versions.len() <= versions.capacity() / 4 {
-                // The limits count versions, so a key must not keep the room of dropped ones.
-                versions.shrink_to_fit();
-            }
-        }
-        while self
-            .log
-            .front()
-            .is_some_and(|entry| entry.revision < revision)
-        {
-            self.log.pop_front();
-        }
-        self.uncompacted_keys.clear();
+    /// Applies the visible part of an [`EtcdChange::Compact`]: history before `revision` becomes
+    /// unreadable. [`EtcdState::continue_compaction`] then frees it, which no read can tell.
+    pub fn begin_compaction(&mut self, revision: i64, current: i64) {
         self.compacted = revision;
         self.revision = self.revision.max(current);
+
+        let old_entries = self.log.partition_point(|entry| entry.revision < revision);
+        for entry in self.log.drain(..old_entries) {
+            self.uncompacted_keys.extend(entry.keys);
+        }
+
+        // The writes at `revision` stay readable, but not the versions that they have replaced.
+        if let Some(entry) = self.log.front()
+            && entry.revision == revision
+        {
+            self.uncompacted_keys.extend_from_slice(&entry.keys);
+        }
+    }
+
+    /// Returns whether [`EtcdState::continue_compaction`] has keys left to visit.
+    pub fn is_compacting(&self) -> bool {
+        !self.uncompacted_keys.is_empty()
+    }
+
+    /// Frees the unreadable versions of up to `keys_max` keys.
+    pub fn continue_compaction(&mut self, keys_max: usize) {
+        for _ in 0..keys_max {
+            let Some(key) = self.uncompacted_keys.pop() else {
+                break;
+            };
+            self.drop_unreadable_versions(&key);
+        }
+
+        if self.uncompacted_keys.is_empty() {
+            self.uncompacted_keys.shrink_to_fit();
+        }
+    }
+
+    fn drop_unreadable_versions(&mut self, key: &[u8]) {
+        let Some(versions) = self.keys.get_mut(key) else {
+            return;
+        };
+
+        let count = unreadable_before(versions, self.compacted);
+        for version in versions.drain(..count) {
+            self.total_bytes -= version_bytes(key, &version);
+        }
+
+        if versions.is_empty() {
+            self.keys.remove(key);
+        } else if versions.len() <= versions.capacity() / 4 {
+            // The limits count versions, so a key must not keep the room of dropped ones.
+            versions.shrink_to_fit();
+        }
     }
 }
 
