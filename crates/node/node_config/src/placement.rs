@@ -104,12 +104,13 @@ pub struct EmbeddedEtcdConfig {
     /// Maximum total size of the live keys and values in the etcd store, all of which are held in
     /// memory, from 1 MiB to 8 GiB. A put beyond it is rejected with
     /// `etcdserver: mvcc: database space exceeded`. Raise it for an application that stores its
-    /// data there. At most a quarter of `memory-usage-limit` takes effect.
+    /// data there. A put is also rejected once the keys take a quarter of `memory-usage-limit`, each
+    /// with about 300 bytes of overhead.
     pub quota_backend_bytes: ReadableSize,
     /// Maximum size of the overwritten and deleted values in the etcd store, from 1 MiB to 8 GiB.
     /// Beyond it the oldest are compacted, and a watch from an earlier revision is notified of the
-    /// compaction. Raise it for watchers that stay disconnected for long. At most an eighth of
-    /// `memory-usage-limit` takes effect.
+    /// compaction. Raise it for watchers that stay disconnected for long. History is also compacted
+    /// once it takes an eighth of `memory-usage-limit`.
     pub history_bytes: ReadableSize,
     /// Maximum number of etcd revisions to keep, from 1,000 to 10,000,000. Beyond it the oldest are
     /// compacted.
@@ -150,6 +151,7 @@ impl EmbeddedEtcdConfig {
             leases_max: self.max_leases,
             txn_operations_max: self.max_txn_ops,
             response_bytes_max: bytes(self.max_response_bytes),
+            ..pd_etcd::EtcdLimits::default()
         }
     }
 
@@ -184,10 +186,11 @@ impl Config {
         let memory_limit = self.memory_plan().limit;
         let share = |divisor: u64| usize::try_from(memory_limit / divisor).unwrap_or(usize::MAX);
 
-        let mut limits = self.pd.embedded.etcd.limits();
-        limits.live_bytes_max = limits.live_bytes_max.min(share(ETCD_LIVE_DIVISOR));
-        limits.history_bytes_max = limits.history_bytes_max.min(share(ETCD_HISTORY_DIVISOR));
-        limits
+        pd_etcd::EtcdLimits {
+            live_memory_max: share(ETCD_LIVE_DIVISOR),
+            history_memory_max: share(ETCD_HISTORY_DIVISOR),
+            ..self.pd.embedded.etcd.limits()
+        }
     }
 
     /// Returns the settings with which the embedded PD founds a cluster.
@@ -302,16 +305,13 @@ mod tests {
     #[test]
     fn etcd_store_gets_at_most_its_share_of_the_memory_limit() {
         let mut config = Config::default();
-        config.memory_usage_limit = ReadableSize::mb(256);
-        assert_eq!(config.etcd_limits(), pd_etcd::EtcdLimits::default());
-
         config.memory_usage_limit = ReadableSize::mb(512);
         config.pd.embedded.etcd.quota_backend_bytes = ReadableSize::mb(1024);
         config.pd.embedded.etcd.history_bytes = ReadableSize::mb(1024);
 
         let limits = config.etcd_limits();
-        assert_eq!(limits.live_bytes_max, 128 << 20);
-        assert_eq!(limits.history_bytes_max, 64 << 20);
+        assert_eq!(limits.live_memory_max, 128 << 20);
+        assert_eq!(limits.history_memory_max, 64 << 20);
     }
 
     #[test]

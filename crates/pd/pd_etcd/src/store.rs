@@ -14,8 +14,12 @@ use super::lease::Leases;
 use super::live_keys::LiveKeys;
 use super::{EtcdError, EtcdResult};
 
-/// The overhead of a version, in addition to its key and value.
+/// What a version counts towards the configured sizes, in addition to its key and value.
 const VERSION_OVERHEAD: usize = 96;
+/// An estimate of the further memory of a version: its entries in the map of keys, in the log and
+/// in the blocks of live keys, and the rounding of their allocations. It counts only towards the
+/// limits of memory, so that a configured size holds the same data in every release.
+const VERSION_INDEX_BYTES: usize = 192;
 
 /// The size limits of the etcd store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +38,11 @@ pub struct EtcdLimits {
     pub txn_operations_max: usize,
     /// The maximum bytes of a response. Default 64 MiB.
     pub response_bytes_max: usize,
+    /// Like `live_bytes_max` for the estimated memory, which for tiny keys is three times their
+    /// bytes. Default: no limit.
+    pub live_memory_max: usize,
+    /// Like `history_bytes_max` for the estimated memory. Default: no limit.
+    pub history_memory_max: usize,
 }
 
 impl Default for EtcdLimits {
@@ -45,6 +54,8 @@ impl Default for EtcdLimits {
             leases_max: 100_000,
             txn_operations_max: 128,
             response_bytes_max: 64 << 20,
+            live_memory_max: usize::MAX,
+            history_memory_max: usize::MAX,
         }
     }
 }
@@ -153,10 +164,34 @@ pub struct EtcdState {
     /// progress has not reached them, or a crash has kept the last one from deleting their records.
     uncompacted_keys: Vec<Arc<[u8]>>,
     pub(super) leases: Leases,
-    /// Bytes of the current versions.
-    live_bytes: usize,
-    /// Bytes of all versions.
-    total_bytes: usize,
+    /// The current versions.
+    live: Size,
+    /// All versions.
+    total: Size,
+}
+
+/// The size of some versions.
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    bytes: usize,
+    versions: usize,
+}
+
+impl Size {
+    fn add_version(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.versions += 1;
+    }
+
+    fn remove_version(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.versions -= 1;
+    }
+
+    /// Returns the estimated memory of the versions.
+    fn memory(self) -> usize {
+        self.bytes + self.versions * VERSION_INDEX_BYTES
+    }
 }
 
 /// The keys that one revision wrote, in their order.
@@ -207,8 +242,8 @@ impl EtcdState {
             compacted: 0,
             uncompacted_keys: Vec::new(),
             leases: Leases::default(),
-            live_bytes: 0,
-            total_bytes: 0,
+            live: Size::default(),
+            total: Size::default(),
         }
     }
 
@@ -239,12 +274,23 @@ impl EtcdState {
 
     /// Returns the bytes of live keys and values.
     pub fn live_bytes(&self) -> usize {
-        self.live_bytes
+        self.live.bytes
     }
 
     /// Returns the bytes of all data, including history.
     pub fn total_bytes(&self) -> usize {
-        self.total_bytes
+        self.total.bytes
+    }
+
+    /// Returns how many more bytes of live keys and values the limits admit.
+    pub(super) fn free_bytes(&self) -> usize {
+        let free_bytes = self.limits.live_bytes_max.saturating_sub(self.live.bytes);
+        let free_memory = self
+            .limits
+            .live_memory_max
+            .saturating_sub(self.live.memory());
+
+        free_bytes.min(free_memory)
     }
 
     /// Returns the current value of a key.
@@ -292,11 +338,16 @@ impl EtcdState {
     /// time, so that the work is amortized over many writes.
     pub fn compaction_due(&self) -> Option<i64> {
         let limits = &self.limits;
-        let history_bytes = self.total_bytes.saturating_sub(self.live_bytes);
-        let over_bytes = history_bytes > limits.history_bytes_max;
-        if !over_bytes && self.log.len() <= limits.history_revisions_max {
+        let history_bytes = self.total.bytes - self.live.bytes;
+        let history_memory = self.total.memory() - self.live.memory();
+
+        let is_within_limits = history_bytes <= limits.history_bytes_max
+            && history_memory <= limits.history_memory_max
+            && self.log.len() <= limits.history_revisions_max;
+        if is_within_limits {
             return None;
         }
+
         let entry = self.log.get((self.log.len() / 8).max(1))?;
         (entry.revision > self.compacted).then_some(entry.revision)
     }
@@ -374,12 +425,12 @@ impl EtcdState {
                 "a key is written once per revision"
             );
             if last.value.is_some() {
-                self.live_bytes -= version_bytes(&key, last);
+                self.live.remove_version(version_bytes(&key, last));
             }
         }
-        self.total_bytes += bytes;
+        self.total.add_version(bytes);
         if version.value.is_some() {
-            self.live_bytes += bytes;
+            self.live.add_version(bytes);
             self.live_keys.put(&key);
         } else {
             self.live_keys.delete(&key);
@@ -454,7 +505,7 @@ impl EtcdState {
 
         let count = unreadable_before(versions, self.compacted);
         for version in versions.drain(..count) {
-            self.total_bytes -= version_bytes(key, &version);
+            self.total.remove_version(version_bytes(key, &version));
         }
 
         if versions.is_empty() {

@@ -240,7 +240,7 @@ impl<'a> Plan<'a> {
             revision: state.revision + 1,
             overlay: BTreeMap::new(),
             writes: Vec::new(),
-            free_bytes: limits.live_bytes_max.saturating_sub(state.live_bytes()),
+            free_bytes: state.free_bytes(),
             response_bytes: limits.response_bytes_max,
             scanned: ScannedKeys::default(),
         }

@@ -14,6 +14,8 @@ const LIMITS: EtcdLimits = EtcdLimits {
     leases_max: 8,
     txn_operations_max: 8,
     response_bytes_max: 16 << 10,
+    live_memory_max: usize::MAX,
+    history_memory_max: usize::MAX,
 };
 
 /// Fuzzes the etcd store with a sequence of requests, each a kind byte, a length byte and a

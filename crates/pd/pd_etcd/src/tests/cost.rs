@@ -1,11 +1,11 @@
-//! The work of reads and watches, counted in visited keys.
+//! The work of reads and watches, counted in visited keys, and the memory of tiny keys.
 
 use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, RequestOp, TxnRequest,
 };
 
 use crate::range::ScannedKeys;
-use crate::{EtcdError, EtcdState, KeyRange, WatchFilter, requests};
+use crate::{EtcdError, EtcdLimits, EtcdState, KeyRange, WatchFilter, requests};
 
 const KEYS: usize = 3000;
 
@@ -120,4 +120,27 @@ fn watcher_gets_the_events_of_a_revision_in_the_order_of_its_operations() {
         .map(|event| event.get_kv().get_key())
         .collect();
     assert_eq!(keys, [b"c", b"a", b"b"]);
+}
+
+#[test]
+fn tiny_keys_count_with_their_overhead_towards_the_limits_of_memory() {
+    let mut state = filled();
+    let new_key = requests::put(key(KEYS), "v");
+
+    // The keys and values alone fit into this twice.
+    let memory_max = 2 * state.live_bytes();
+    state.set_limits(EtcdLimits {
+        live_memory_max: memory_max,
+        history_memory_max: memory_max,
+        ..EtcdLimits::default()
+    });
+
+    assert_eq!(state.plan_put(&new_key).unwrap_err(), EtcdError::NoSpace);
+    assert_eq!(state.compaction_due(), None);
+
+    // A full store still lets a client overwrite its keys.
+    for number in 0..KEYS {
+        put(&mut state, key(number));
+    }
+    assert!(state.compaction_due().is_some());
 }
