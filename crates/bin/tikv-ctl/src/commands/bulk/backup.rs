@@ -69,6 +69,13 @@ fn options_of(console: &Console, args: &BackupArgs) -> anyhow::Result<BackupOpti
 }
 
 pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location> {
+    // Results and notices print the location, where a line break would begin a line of its own.
+    if url.contains(char::is_control) {
+        bail!(
+            "a location must have no control character, such as a line break; rename it, or name a symbolic link to it"
+        );
+    }
+
     // Without both slashes, the storage layer takes a URL for a relative path.
     if let Some((scheme, rest)) = url.split_once(':')
         && CLOUD_SCHEMES.contains(&scheme)
@@ -172,6 +179,14 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn location_with_a_line_break_is_rejected() {
+        let key = KeyArgs { key_file: None };
+        let error = location_of("/backups/x\nverified", &key).unwrap_err();
+
+        assert!(error.to_string().contains("control character"), "{error}");
+    }
 
     #[test]
     fn cloud_url_needs_both_slashes() {
