@@ -8,6 +8,9 @@
 //! 2. The server recognizes such a greeting ([`must_stop`]), records it in a marker, and stops.
 //! 3. The marker rejects every later start at that address. Otherwise a supervisor would restart
 //!    the server, and it would serve until the next greeting.
+//!
+//! On loopback the server stops before it founds a cluster (`address_claims`), unless the members
+//! of the older one are down then, or run an earlier release.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};

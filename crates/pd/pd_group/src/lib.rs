@@ -1,6 +1,7 @@
 //! Crate root: the modules and what they export. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod address_claims;
 mod announcement;
 mod channels;
 mod contacts;

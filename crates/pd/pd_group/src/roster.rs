@@ -27,6 +27,7 @@ use raftstore::PeerStatus;
 use runtime::{Clock, Instant};
 use security::Recipient;
 
+use crate::address_claims::AddressClaims;
 use crate::channels::address;
 use crate::contacts::Contacts;
 use crate::directory::Identity;
@@ -59,6 +60,8 @@ pub(crate) struct Roster<E: KvEngine> {
     seeds: Mutex<Vec<Member>>,
     announced: Mutex<BTreeMap<u64, Announced>>,
     contacts: Arc<Mutex<Contacts>>,
+    /// Keeps empty servers from founding a cluster at the addresses of the other members.
+    address_claims: Mutex<AddressClaims>,
     /// The leader according to the other servers, while this one is not a member.
     told_leader: Mutex<Option<u64>>,
     /// The unreachable members, and since when they have been unreachable.
@@ -103,6 +106,7 @@ impl<E: KvEngine> Roster<E> {
             seeds: Mutex::default(),
             announced: Mutex::default(),
             contacts: Arc::default(),
+            address_claims: Mutex::default(),
             told_leader: Mutex::default(),
             unreachable_since: Mutex::default(),
             last_contact: Mutex::default(),
@@ -327,6 +331,12 @@ impl<E: KvEngine> Roster<E> {
             .iter()
             .filter_map(|it| it.get_client_urls().first().cloned())
             .collect();
+
+        // Only a member greets regularly, and so releases the address of one that has left.
+        if self.identity.member_id != 0 {
+            self.address_claims.lock().hold(&recorded);
+        }
+
         let mut urls = recorded.clone();
         {
             let mut contacts = self.contacts.lock();

@@ -18,7 +18,7 @@ use pd::metrics::HAS_LEADER;
 use pd::{Backend, Error, Result};
 use security::Gate;
 
-use super::{Exit, Running};
+use super::{Exit, Interruption, Running};
 use crate::announcement::RETRY_INTERVAL;
 use crate::channels::address;
 use crate::directory::{self, Identity, file_error};
@@ -26,7 +26,7 @@ use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::roster::Roster;
-use crate::{local_api, member_dir, startup_checks};
+use crate::{address_claims, local_api, member_dir, startup_checks};
 
 /// The interval at which a server that is not a member asks for the members and the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl<E: KvEngine> Running<E> {
 
         if may_found && self.local.configured.is_empty() {
             if !self.local.waits_for_init {
-                return self.run_standalone().await;
+                return self.found_cluster().await;
             }
 
             // `tikv-ctl init` must reach the server.
@@ -125,9 +125,22 @@ impl<E: KvEngine> Running<E> {
             let gate = Gate::of(&self.options.config.security);
             gate.install(Policy::of_new_cluster())
                 .map_err(Error::Refused)?;
+        } else if self.has_address_of_member() {
+            return Ok(Exit::Interrupted(Interruption::Displaced));
         }
 
         self.run_standalone().await
+    }
+
+    /// Returns whether a cluster that runs on this machine has a member at this server's address.
+    fn has_address_of_member(&self) -> bool {
+        let config = &self.options.config;
+        let mut own_urls = config
+            .advertise_client_urls
+            .iter()
+            .chain(&config.client_urls);
+
+        own_urls.any(|url| address_claims::is_claimed(url))
     }
 
     /// Returns whether the configured URLs name this server's client address literally.

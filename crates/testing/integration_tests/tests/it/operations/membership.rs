@@ -205,9 +205,21 @@ fn second_cluster_at_the_address_of_a_member_stops_and_stays_stopped() {
         (site.timestamp() >> 18) / 1000 > founded_at + 1
     });
 
-    // The first server has no list of others, so it founds a cluster on its empty directory.
+    // The first server has no list of others, but must not found a cluster beside them.
     site.wipe(0);
     site.restart(0);
+    let (code, log) = site.exit(0);
+    assert_ne!(code, Some(0), "{log}");
+    assert!(log.contains(REASON), "{log}");
+    assert!(!log.contains("PD server started"), "{log}");
+
+    // It founds one while they are down, and stops when they return.
+    (1..3).for_each(|number| site.kill(number));
+    site.wipe(0);
+    site.restart(0);
+    site.until_logged(0, "PD server started");
+
+    (1..3).for_each(|number| site.restart(number));
     let (code, log) = site.exit(0);
     assert_ne!(code, Some(0), "{log}");
     assert!(log.contains(REASON), "{log}");
