@@ -1,4 +1,5 @@
-//! Settings that can change while PD runs: the GC schedule and the limits of the etcd store.
+//! Settings that can change while PD runs: the GC schedule, and the limits of the etcd store and of
+//! split keys.
 //!
 //! The caller validates the values. The handle may outlive PD, so it must never keep the engine
 //! open.
@@ -50,5 +51,11 @@ impl OnlineSettings {
     /// or deleted.
     pub fn set_etcd_limits(&self, limits: EtcdLimits) {
         self.cluster.set_etcd_limits(limits);
+    }
+
+    /// Tells PD the stores' `storage.max-key-size`, so that it rejects longer split keys and
+    /// boundaries of rules. Until then it assumes the largest value of that setting.
+    pub fn set_max_key_size(&self, max_key_size: usize) {
+        self.cluster.set_max_key_size(max_key_size);
     }
 }

@@ -265,6 +265,12 @@ impl Cluster {
         self.shared.write().state.etcd_mut().set_limits(limits);
     }
 
+    /// Sets the stores' `storage.max-key-size`, which limits split keys. Until then PD assumes its
+    /// largest value. Nothing is written.
+    pub fn set_max_key_size(&self, max_key_size: usize) {
+        self.shared.write().state.set_max_key_size(max_key_size);
+    }
+
     /// Plans a change, makes it durable, and returns the plan's result. A plan beyond
     /// [`CHANGE_BYTES_MAX`](pd_etcd::meta_store::CHANGE_BYTES_MAX) fails and changes nothing.
     pub async fn mutate<R: Send + 'static>(

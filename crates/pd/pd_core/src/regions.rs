@@ -16,7 +16,6 @@ use std::sync::Arc;
 use kvproto::metapb::{Peer, PeerRole, Region};
 use kvproto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use pd_etcd::{Error, Result};
-use txn_types::split_keys;
 
 /// Bytes of a key in an error.
 const SHOWN_BYTES: usize = 64;
@@ -436,15 +435,6 @@ fn hole(from: &[u8], to: &[u8]) -> Error {
 /// Returns the start of a key, escaped for an error message.
 fn shown(key: &[u8]) -> impl std::fmt::Display {
     key[..key.len().min(SHOWN_BYTES)].escape_ascii()
-}
-
-/// Rejects split keys that no store accepts. PD does not know a store's `storage.max-key-size`,
-/// which the store applies when it is asked to split.
-pub fn check_split_limits<'a>(keys: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<()> {
-    let keys = keys.into_iter().map(Vec::as_slice);
-
-    split_keys::check(keys, split_keys::KEY_BYTES_MAX)
-        .map_err(|exceeded| Error::InvalidArgument(exceeded.to_string()))
 }
 
 /// Returns whether `key` is before a region's end key, where empty is unbounded.

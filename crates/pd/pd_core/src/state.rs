@@ -13,6 +13,7 @@ use cluster_control::encryption;
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};
 use kvproto::pdpb::{RegionHeartbeatRequest, SplitID, StoreStats};
 use pd_etcd::{Error, EtcdState, Result};
+use txn_types::split_keys;
 
 pub use gc::Caller;
 
@@ -43,6 +44,8 @@ pub struct PdState {
     external_ts: u64,
     /// The key from which regions are not loaded yet.
     unloaded: Option<Vec<u8>>,
+    /// The maximum bytes of an encoded split key. It is a setting, and is not stored.
+    split_key_bytes_max: usize,
 }
 
 impl Default for PdState {
@@ -57,6 +60,7 @@ impl Default for PdState {
             etcd: EtcdState::default(),
             external_ts: 0,
             unloaded: None,
+            split_key_bytes_max: split_keys::KEY_BYTES_MAX,
         }
     }
 }
@@ -104,6 +108,20 @@ impl PdState {
     /// Returns the etcd store, to set its limits and start its leases.
     pub(crate) fn etcd_mut(&mut self) -> &mut EtcdState {
         &mut self.etcd
+    }
+
+    /// Limits split keys as a store with this `storage.max-key-size` does.
+    pub(crate) fn set_max_key_size(&mut self, max_key_size: usize) {
+        self.split_key_bytes_max = codec::bytes::encoded_len(max_key_size);
+    }
+
+    /// Rejects encoded keys at which a store would refuse to split in one request. A store does
+    /// not report that refusal to PD, so the caller would only see a split that never happens.
+    pub fn check_split_keys<'a>(&self, keys: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<()> {
+        let keys = keys.into_iter().map(Vec::as_slice);
+
+        split_keys::check(keys, self.split_key_bytes_max)
+            .map_err(|exceeded| Error::InvalidArgument(exceeded.to_string()))
     }
 
     /// Returns the external timestamp, which another cluster uses; 0 if it was never set.

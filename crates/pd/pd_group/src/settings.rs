@@ -21,6 +21,7 @@ struct State {
     /// The GC life time and run interval.
     gc: Option<(Duration, Duration)>,
     etcd: Option<EtcdLimits>,
+    max_key_size: Option<usize>,
 }
 
 impl State {
@@ -34,6 +35,9 @@ impl State {
         }
         if let Some(limits) = self.etcd {
             online.set_etcd_limits(limits);
+        }
+        if let Some(max_key_size) = self.max_key_size {
+            online.set_max_key_size(max_key_size);
         }
     }
 }
@@ -50,6 +54,13 @@ impl OnlineSettings {
     pub fn set_etcd_limits(&self, limits: EtcdLimits) {
         let mut state = self.state.lock();
         state.etcd = Some(limits);
+        state.apply();
+    }
+
+    /// Tells PD the stores' `storage.max-key-size`, which limits split keys.
+    pub fn set_max_key_size(&self, max_key_size: usize) {
+        let mut state = self.state.lock();
+        state.max_key_size = Some(max_key_size);
         state.apply();
     }
 

@@ -100,6 +100,16 @@ impl EmbeddedPd<'_> {
                 online.set_gc(embedded.gc_life_time.0, embedded.gc_run_interval.0);
                 online.set_etcd_limits(config.etcd_limits());
             });
+
+        // Stores do not report this setting, so PD takes that of its own store for all of them.
+        let online = server.online_settings();
+        let max_key_size = node.controller.config().storage().max_key_size;
+        online.set_max_key_size(max_key_size.0 as usize);
+        node.controller
+            .subscribe(&["storage.max-key-size"], move |config| {
+                online.set_max_key_size(config.storage().max_key_size.0 as usize);
+            });
+
         Ok(server)
     }
 

@@ -89,6 +89,9 @@ impl Patch {
         let now = http.service.unix_nanos();
         let writes = region_labels::check_patch(self.sets, self.deletes, now)?;
 
+        let check = |state: &PdState| Ok(region_labels::check_boundaries(state, &writes)?);
+        http.read(check).await?;
+
         let limit = |state: &PdState| Ok(state.etcd().limits().txn_operations_max);
         let operations_max = http.read(limit).await?.max(1);
         for chunk in writes.chunks(operations_max) {

@@ -9,7 +9,6 @@ use kvproto::pdpb::{
     SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse, SplitRegionsRequest,
     SplitRegionsResponse,
 };
-use pd_core::regions::check_split_limits;
 use pd_core::state::PdState;
 use placement::Reason;
 
@@ -63,7 +62,7 @@ impl Service {
         shared.cluster.read_regions(|_| Ok(())).await?;
         // The first region begins at the empty key.
         let keys: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).collect();
-        check_split_limits(&keys)?;
+        shared.cluster.read(|state| state.check_split_keys(&keys))?;
 
         let until = shared.runtime.clock.now() + WAIT_MAX;
         loop {

@@ -276,6 +276,37 @@ fn split_beyond_a_limit_is_rejected_at_every_door() {
 }
 
 #[test]
+fn split_keys_and_boundaries_obey_the_max_key_size_of_the_stores() {
+    let world = World::bootstrapped();
+    let online = world.server.as_ref().unwrap().online_settings();
+    online.set_max_key_size(16);
+
+    let key = hex::encode(txn_types::Key::from_raw(&[b'k'; 24]).as_encoded());
+    let split = serde_json::json!({ "split_keys": [&key] });
+    let operator = serde_json::json!({ "name": "split-region", "region_id": 2, "keys": [&key] });
+    let placement_rule = serde_json::json!({
+        "group_id": "app", "id": "long", "start_key": &key, "role": "voter", "count": 1,
+    });
+    let label_rule = serde_json::json!({
+        "id": "long", "rule_type": "key-range",
+        "labels": [{ "key": "schedule", "value": "deny" }],
+        "data": [{ "start_key": &key, "end_key": "" }],
+    });
+
+    for (path, body) in [
+        ("/pd/api/v1/regions/split", split),
+        ("/pd/api/v1/operators", operator),
+        ("/pd/api/v1/config/rule", placement_rule),
+        ("/pd/api/v1/config/region-label/rule", label_rule),
+    ] {
+        let (status, text) = world.http("POST", path, &body.to_string());
+
+        assert_eq!(status, 400, "{path}: {text}");
+        assert!(text.contains("storage.max-key-size"), "{path}: {text}");
+    }
+}
+
+#[test]
 fn regions_that_belong_together_are_spread() {
     let world = World::bootstrapped();
     store_heartbeat(&world, 1);

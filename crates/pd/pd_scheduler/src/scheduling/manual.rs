@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kvproto_messages::metapb;
 use pd_core::Cluster;
-use pd_core::regions::{before_end, check_split_limits};
+use pd_core::regions::before_end;
 use placement::{
     ClusterView, IndexedView, Operator, Operators, Reason, Region, Step, StoreState,
     transfer_leader,
@@ -42,7 +42,7 @@ impl Scheduler {
     ) -> Result<()> {
         let region_id = request.region_id;
         let split_keys = request.split_keys()?;
-        check_split_limits(&split_keys)?;
+        cluster.read(|state| state.check_split_keys(&split_keys))?;
 
         cluster.regions_loaded().await?;
         let region = cluster
@@ -54,7 +54,7 @@ impl Scheduler {
                     .map(|info| info.region.clone()))
             })
             .await?;
-        check_split_keys(
+        check_keys_inside(
             &region.ok_or(Error::RegionNotFound(region_id))?,
             &split_keys,
         )?;
@@ -82,7 +82,7 @@ impl Scheduler {
     }
 }
 
-fn check_split_keys(region: &metapb::Region, keys: &[Vec<u8>]) -> Result<()> {
+fn check_keys_inside(region: &metapb::Region, keys: &[Vec<u8>]) -> Result<()> {
     for key in keys {
         let is_inside =
             key.as_slice() > region.get_start_key() && before_end(key, region.get_end_key());

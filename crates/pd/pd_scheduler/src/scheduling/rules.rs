@@ -69,7 +69,10 @@ impl CurrentView {
             let keys = self
                 .layout
                 .boundaries_within(known.get_start_key(), known.get_end_key());
-            Some(keys.take(KEYS_MAX).cloned().collect())
+
+            // A stored boundary may be too long for the stores. It must not fail the others.
+            let accepted = keys.filter(|key| state.check_split_keys([*key]).is_ok());
+            Some(accepted.take(KEYS_MAX).cloned().collect())
         })?;
         if keys.is_empty() {
             return None;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use pd_core::change::Change;
+use pd_core::state::PdState;
 use pd_etcd::EtcdState;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -98,12 +99,17 @@ impl Label {
 }
 
 impl KeyRange {
-    fn check(&self) -> Result<()> {
+    /// Returns the start key and the end key.
+    fn decode(&self) -> Result<[Vec<u8>; 2]> {
         let decode = |text: &str| {
             hex::decode(text).map_err(|error| invalid(format!("key {text:?}: {error}")))
         };
-        let start = decode(&self.start_key)?;
-        let end = decode(&self.end_key)?;
+
+        Ok([decode(&self.start_key)?, decode(&self.end_key)?])
+    }
+
+    fn check(&self) -> Result<()> {
+        let [start, end] = self.decode()?;
 
         if !end.is_empty() && end <= start {
             return Err(invalid("end_key must be greater than start_key"));
@@ -237,6 +243,17 @@ pub fn check_patch(
 
     let writes = by_id.into_iter().map(|(id, rule)| RuleWrite { id, rule });
     Ok(writes.collect())
+}
+
+/// Checks that the stores would split regions at the boundaries of the rules that `writes` set.
+pub fn check_boundaries(state: &PdState, writes: &[RuleWrite]) -> Result<()> {
+    let rules = writes.iter().filter_map(|write| write.rule.as_ref());
+
+    for range in rules.flat_map(|rule| &rule.data) {
+        let boundaries = range.decode()?;
+        state.check_split_keys(&boundaries)?;
+    }
+    Ok(())
 }
 
 /// Plans `writes` as one transaction.

@@ -1,5 +1,6 @@
 //! Placement rules and their groups in the JSON of the API, and the checks of a single rule.
 
+use pd_core::state::PdState;
 use placement::{LabelConstraint, LabelOp, Rule, RuleRole, Settings, Store};
 use serde::{Deserialize, Serialize};
 
@@ -140,13 +141,23 @@ impl RuleSpec {
     }
 
     /// Checks a new rule by itself, and against the stores that are not tombstones.
-    pub(super) fn check(&self, stores: &[Store], allows_raw_keys: bool) -> Result<(), String> {
+    pub(super) fn check(
+        &self,
+        state: &PdState,
+        stores: &[Store],
+        allows_raw_keys: bool,
+    ) -> Result<(), String> {
         if self.group_id.is_empty() || self.id.is_empty() {
             return Err("group_id and id must not be empty".to_owned());
         }
 
         for text in [&self.start_key, &self.end_key] {
             let key = hex::decode(text).map_err(|error| format!("key {text:?}: {error}"))?;
+
+            // Regions are split at the boundaries of a rule.
+            let accepted = state.check_split_keys([&key]);
+            accepted.map_err(|error| error.to_string())?;
+
             if !allows_raw_keys && !is_encoded(&key) {
                 return Err(format!(
                     "key {text:?} is not memcomparable-encoded: `tikv-ctl key` prints the encoded form; for raw keys of API V1, set key-type to raw"

@@ -278,7 +278,7 @@ pub fn stale_rules(state: &PdState, cluster_id: u64) -> Result<Vec<String>> {
 
     for bundle in RuleSet::load(state.etcd(), cluster_id)?.bundles() {
         for rule in &bundle.rules {
-            if let Err(reason) = rule.check(&stores, allows_raw_keys) {
+            if let Err(reason) = rule.check(state, &stores, allows_raw_keys) {
                 reasons.push(format!("rule {}: {reason}", rule.name()));
             }
         }
@@ -311,7 +311,7 @@ pub fn plan_edit(
             .iter()
             .filter(|rule| !old_bundle.rules.contains(rule))
         {
-            let checked = rule.check(&stores, allows_raw_keys);
+            let checked = rule.check(state, &stores, allows_raw_keys);
             checked.map_err(|reason| invalid(format!("rule {}: {reason}", rule.name())))?;
 
             if rule.is_plain_default() {
