@@ -11,8 +11,9 @@ use crate::memory::Connection;
 use crate::{Error, Result};
 
 /// The most bytes of events that a stream reads at once. Each round waits for the writer's current
-/// group, so a stream keeps up only while its round holds the events of a group.
-const ROUND_BYTES_MAX: usize = 256 << 10;
+/// group, so a smaller round lets a stream fall behind sooner. A larger one takes more memory for
+/// each stream that is not read.
+const ROUND_BYTES_MAX: usize = 64 << 10;
 
 /// Returns the size at which a round of events ends, if it must stay within `bytes_max`. That
 /// leaves room for its last revision, which is never split.
