@@ -135,7 +135,7 @@ impl Pd for Service {
         let limit = req.get_limit();
 
         self.respond_scan(&ctx, req, limit, sink, |service, req| async move {
-            service.regions(req).await
+            service.regions(&req).await
         });
     }
 
@@ -148,7 +148,7 @@ impl Pd for Service {
         let limit = req.get_limit();
 
         self.respond_scan(&ctx, req, limit, sink, |service, req| async move {
-            service.region_ranges(req).await
+            service.region_ranges(&req).await
         });
     }
 

@@ -51,7 +51,7 @@ impl Service {
             .await
     }
 
-    pub(super) async fn regions(&self, req: ScanRegionsRequest) -> Result<ScanRegionsResponse> {
+    pub(super) async fn regions(&self, req: &ScanRegionsRequest) -> Result<ScanRegionsResponse> {
         self.shared.check_header(req.get_header())?;
         let limit = limit_of(req.get_limit());
         self.shared
@@ -72,7 +72,7 @@ impl Service {
 
     pub(super) async fn region_ranges(
         &self,
-        req: BatchScanRegionsRequest,
+        req: &BatchScanRegionsRequest,
     ) -> Result<BatchScanRegionsResponse> {
         self.shared.check_header(req.get_header())?;
         let limit = limit_of(req.get_limit());

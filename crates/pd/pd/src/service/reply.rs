@@ -1,5 +1,7 @@
 //! Converts results to responses: the only place where errors are mapped to gRPC.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, UnarySink};
 use kvproto::keyspacepb::{
@@ -212,9 +214,9 @@ impl Service {
         request: Q,
         limit: i32,
         sink: UnarySink<R>,
-        scan: fn(Service, Q) -> F,
+        scan: fn(Service, Arc<Q>) -> F,
     ) where
-        Q: Message + Clone,
+        Q: Message,
         R: Reply,
         F: Future<Output = Result<R>> + Send + 'static,
     {
@@ -227,12 +229,13 @@ impl Service {
 
         let service = self.clone();
         let queued = self.shared.memory.reserve_request(message_bytes(&request));
+        let request = Arc::new(request);
 
         self.shared
             .deliver_admitted(ctx, cost, sink, move |connection| async move {
                 let response = match queued {
                     Ok(_queued) => {
-                        let read = |_bytes_max: usize| scan(service.clone(), request.clone());
+                        let read = |_bytes_max: usize| scan(service.clone(), Arc::clone(&request));
                         connection.build(read, message_bytes::<R>).await
                     }
                     Err(error) => Err(error),
