@@ -3,12 +3,15 @@
 //! [`crate::commands::regions::operator`] talks to PD.
 
 use anyhow::bail;
-use codec::bytes::encoded_prefix_len;
+use codec::bytes::{encoded_len, encoded_prefix_len};
 use serde_json::{Value, json};
 
 use crate::commands::regions::list::known;
 use crate::connect::pd_api::{RegionInfo, Role, Stores};
 use crate::text::boundaries::Boundaries;
+
+/// The longest split key that a store accepts with the default `storage.max-key-size`.
+const SPLIT_KEY_BYTES_MAX_DEFAULT: usize = encoded_len(8 << 10);
 
 /// A requested change of a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,6 +170,14 @@ impl Change {
                         let why = "an empty region has no middle";
                         ChangeState::Missing(format!("region {id} is not split: {why}"))
                     }
+                    // `pd-server` does not know the stores' limit, and they refuse in silence.
+                    _ if key
+                        .as_ref()
+                        .is_some_and(|key| key.len() > SPLIT_KEY_BYTES_MAX_DEFAULT) =>
+                    {
+                        let why = "the key may be longer than the stores' storage.max-key-size";
+                        ChangeState::Missing(format!("region {id} is not split: {why}"))
+                    }
                     _ => ChangeState::Missing(format!("region {id} is not split")),
                 }
             }
@@ -275,6 +286,10 @@ mod tests {
         assert!(!is_split && why.ends_with("no middle"), "{why}");
         let (is_split, how) = state(&at(b"a"), &parts[..1]);
         assert_eq!((is_split, &how[..]), (true, "region 7 begins with \"a\""));
+
+        let long_key = vec![b'b'; SPLIT_KEY_BYTES_MAX_DEFAULT + 1];
+        let (is_split, why) = state(&at(&long_key), &parts);
+        assert!(!is_split && why.ends_with("storage.max-key-size"), "{why}");
     }
 
     #[test]
