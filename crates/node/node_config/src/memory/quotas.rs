@@ -14,6 +14,9 @@
 //! Only `requests` has a budget in the [`MemoryPlan`]. The other quotas are nearly empty on most
 //! servers, and budgets for their peaks would leave a small server no block cache. So they borrow
 //! from the block cache, which shrinks while they are in use.
+//!
+//! However small the limit, a full `http-and-feeds` leaves `requests` and `pd` their capacities.
+//! Under a limit below 512 MiB, the peaks of all quotas together can therefore exceed that limit.
 
 use runtime::quota::Quota;
 
@@ -55,47 +58,40 @@ pub struct MemoryQuotas {
     pub log_backup: Quota,
     /// The links from other stores.
     pub links: Quota,
+    /// The parent of `http_api`, `feeds` and `log_backup`.
+    http_and_feeds: Quota,
 }
 
 impl MemoryQuotas {
     /// Creates the quotas of a server with this configuration.
     pub fn new(config: &Config) -> MemoryQuotas {
         let plan = config.memory_plan();
-        let pd = (plan.limit / 32).max(PD_MIN);
         let two_writes = config.storage.storage.max_write_size.0.saturating_mul(2);
         let links = (plan.limit / 32).max(LINKS_MIN).max(two_writes);
-        let largest_bodies = config
-            .api
-            .max_body_size
-            .0
-            .saturating_mul(HTTP_API_BODIES_MIN);
-        let http_api = (plan.limit / 8).max(HTTP_API_MIN).max(largest_bodies);
         let log_backup = plan.limit / 8;
         let feeds = config.effective_cdc().sink_memory_quota.0;
 
-        // Slow watchers and HTTP clients must not take the memory that the cluster itself needs.
-        let http_and_feeds = borrowable_bytes(config)
-            .saturating_sub(pd + LINKS_GUARANTEED)
-            .max(http_api);
-
         let root = Quota::root("process", root_capacity(config));
-        let http_and_feeds = root.child("http-and-feeds", to_usize(http_and_feeds));
+        let http_and_feeds = root.child("http-and-feeds", http_and_feeds_capacity(config));
 
         MemoryQuotas {
             requests: root.child("requests", to_usize(plan.requests)),
-            pd: root.child("pd", to_usize(pd)),
+            pd: root.child("pd", to_usize(pd_bytes(config))),
             links: root.child("links", to_usize(links)),
-            http_api: http_and_feeds.child("http-api", to_usize(http_api)),
+            http_api: http_and_feeds.child("http-api", to_usize(http_api_bytes(config))),
             feeds: http_and_feeds.child("feeds", to_usize(feeds)),
             log_backup: http_and_feeds.child("log-backup", to_usize(log_backup)),
+            http_and_feeds,
             root,
         }
     }
 
-    /// Makes the root follow an online change of `storage.memory-quota`. The storage itself resizes
-    /// `requests`.
+    /// Resizes the ancestors of `requests` and `feeds` after an online change of
+    /// `storage.memory-quota` or `cdc.sink-memory-quota`. Their owners resize those two.
     pub fn reconfigure(&self, config: &Config) {
         self.root.set_capacity(root_capacity(config));
+        self.http_and_feeds
+            .set_capacity(http_and_feeds_capacity(config));
     }
 
     /// Returns the capacity that the block cache may have now, out of its `planned_bytes`.
@@ -113,6 +109,24 @@ fn root_capacity(config: &Config) -> usize {
     to_usize(requests.saturating_add(borrowable_bytes(config)))
 }
 
+/// Slow watchers and HTTP clients must not take the memory that the cluster itself needs.
+fn http_and_feeds_capacity(config: &Config) -> usize {
+    let of_cluster = pd_bytes(config) + LINKS_GUARANTEED;
+    to_usize(borrowable_bytes(config).saturating_sub(of_cluster))
+}
+
+fn pd_bytes(config: &Config) -> u64 {
+    (config.memory_plan().limit / 32).max(PD_MIN)
+}
+
+fn http_api_bytes(config: &Config) -> u64 {
+    let body_bytes_max = config.api.max_body_size.0;
+    let largest_bodies = body_bytes_max.saturating_mul(HTTP_API_BODIES_MIN);
+
+    let part_of_limit = config.memory_plan().limit / 8;
+    part_of_limit.max(HTTP_API_MIN).max(largest_bodies)
+}
+
 /// Returns the memory that all quotas except `requests` may hold together.
 fn borrowable_bytes(config: &Config) -> u64 {
     // An operator who sets a small block cache does not mean to starve PD, so this starts from the
@@ -122,8 +136,12 @@ fn borrowable_bytes(config: &Config) -> u64 {
     let block_cache = MemoryPlan::of(&derived).block_cache;
     let lent = block_cache - block_cache / KEPT_CACHE_DIVISOR;
 
+    // With less, the HTTP API could fill the root, and the store would reject every request.
+    let needed = http_api_bytes(config).saturating_add(pd_bytes(config) + LINKS_GUARANTEED);
+
     // An explicit quota for feeds is honoured even beyond the limit, like any explicit budget.
-    lent.saturating_add(config.cdc.sink_memory_quota.0)
+    let explicit_feeds = config.cdc.sink_memory_quota.0;
+    lent.max(needed).saturating_add(explicit_feeds)
 }
 
 fn to_usize(bytes: u64) -> usize {
@@ -150,7 +168,7 @@ mod tests {
 
     #[test]
     fn full_quotas_and_the_shrunken_block_cache_fit_into_the_limit() {
-        for mib in [256, 512, 1 << 10, 8 << 10] {
+        for mib in [512, 1 << 10, 8 << 10] {
             let config = limited(mib);
             let plan = config.memory_plan();
             let quotas = MemoryQuotas::new(&config);
@@ -170,13 +188,36 @@ mod tests {
 
     #[test]
     fn http_clients_and_feeds_leave_room_for_pd_the_store_and_links() {
-        let quotas = MemoryQuotas::new(&limited(512));
-        let _http = fill(&quotas.http_api);
-        let _feeds = fill(&quotas.feeds);
+        for mib in [256, 512, 8 << 10] {
+            let quotas = MemoryQuotas::new(&limited(mib));
+            let _http = fill(&quotas.http_api);
+            let _feeds = fill(&quotas.feeds);
 
-        let _pd = quotas.pd.reserve(quotas.pd.capacity()).unwrap();
-        let _requests = quotas.requests.reserve(quotas.requests.capacity()).unwrap();
-        assert!(quotas.links.available() as u64 >= LINKS_GUARANTEED);
+            let _pd = quotas.pd.reserve(quotas.pd.capacity()).unwrap();
+            let _requests = quotas.requests.reserve(quotas.requests.capacity()).unwrap();
+            assert!(quotas.links.available() as u64 >= LINKS_GUARANTEED);
+        }
+    }
+
+    #[test]
+    fn raised_body_size_gets_its_memory_under_a_small_limit() {
+        let mut config = limited(512);
+        config.api.max_body_size = ReadableSize::mb(16);
+
+        let available = MemoryQuotas::new(&config).http_api.available();
+        assert_eq!(available as u64, HTTP_API_BODIES_MIN * 16 * MIB);
+    }
+
+    #[test]
+    fn quota_of_feeds_can_be_raised_online() {
+        let mut config = limited(512);
+        let quotas = MemoryQuotas::new(&config);
+
+        config.cdc.sink_memory_quota = ReadableSize::mb(600);
+        quotas.reconfigure(&config);
+        quotas.feeds.set_capacity(600 << 20);
+
+        assert_eq!(quotas.feeds.available(), 600 << 20);
     }
 
     #[test]

@@ -45,7 +45,9 @@ pub(super) fn start(
     let hub = Hub::new(parts, limits(&store.config.effective_cdc()));
 
     let changed = hub.clone();
+    let quotas = node.memory.clone();
     node.controller.subscribe_prefix("cdc.", move |config| {
+        quotas.reconfigure(config);
         changed.set_limits(limits(&config.effective_cdc()));
     });
 
