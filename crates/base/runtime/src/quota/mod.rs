@@ -12,17 +12,21 @@
 //! A task must not wait for room while it holds a reservation of the same tree. Two such tasks
 //! could wait for each other forever, so [`Reservation::grow`] fails instead of waiting.
 
+mod alarm;
 mod reservation;
 mod usage;
 mod waiters;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 use parking_lot::Mutex;
 
+use self::alarm::Alarm;
 pub use self::reservation::Reservation;
 pub use self::usage::Usage;
 use self::waiters::Waiters;
@@ -57,6 +61,7 @@ struct Node {
     /// A child removes its entry when it is dropped, so no child may be dropped under this lock.
     children: Mutex<BTreeMap<Arc<str>, Weak<Node>>>,
     waiters: Waiters,
+    alarm: Alarm,
 }
 
 impl Drop for Node {
@@ -173,6 +178,22 @@ impl Quota {
         }
     }
 
+    /// Waits until more than `bytes` are in use. Only one task at a time may do so for a quota.
+    pub async fn until_used_above(&self, bytes: usize) {
+        let alarm = &self.node.alarm;
+
+        poll_fn(|cx| {
+            alarm.arm(bytes, cx.waker());
+            if self.used() <= bytes {
+                return Poll::Pending;
+            }
+
+            alarm.disarm();
+            Poll::Ready(())
+        })
+        .await;
+    }
+
     fn new(name: &str, kind: Kind, parent: Option<Quota>, capacity: usize) -> Quota {
         let node = Node {
             name: name.into(),
@@ -182,6 +203,7 @@ impl Quota {
             used: AtomicUsize::new(0),
             children: Mutex::default(),
             waiters: Waiters::default(),
+            alarm: Alarm::new(),
         };
         Quota {
             node: Arc::new(node),
@@ -227,19 +249,25 @@ impl Quota {
             let counter = &quota.node.used;
             let added = counter.try_update(Ordering::SeqCst, Ordering::SeqCst, add);
 
-            if added.is_err() {
+            let Ok(used_before) = added else {
                 for lower in self.path_to_root().take(level) {
                     lower.subtract_here(bytes);
                 }
                 return Err(quota);
-            }
+            };
+
+            quota.node.alarm.on_growth(used_before + bytes);
         }
         Ok(())
     }
 
     fn force_add(&self, bytes: usize) {
         for quota in self.path_to_root() {
-            quota.node.used.fetch_add(bytes, Ordering::SeqCst);
+            let used_before = quota.node.used.fetch_add(bytes, Ordering::SeqCst);
+            quota
+                .node
+                .alarm
+                .on_growth(used_before.saturating_add(bytes));
         }
     }
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use futures::FutureExt as _;
 
 use super::*;
+use crate::Stepper;
 
 #[test]
 fn reservation_must_fit_into_every_ancestor() {
@@ -80,6 +81,39 @@ fn waiting_for_more_than_the_capacity_fails_at_once() {
 
     let result = pd.reserve_when_free(101).now_or_never().unwrap();
     assert_eq!(result.unwrap_err().capacity, 100);
+}
+
+#[test]
+fn growth_of_a_child_wakes_the_task_that_watches_the_root() {
+    let stepper = Stepper::new(1);
+    let runtime = stepper.runtime();
+    let root = Quota::root("process", 100);
+    let pd = root.child("pd", 100);
+
+    let watch_root = || {
+        let root = root.clone();
+        let task = runtime
+            .spawner
+            .spawn(async move { root.until_used_above(50).await });
+
+        stepper.run_until_stalled();
+        Box::pin(task)
+    };
+
+    let mut held = pd.reserve(50).unwrap();
+    let mut watching = watch_root();
+    assert!(watching.as_mut().now_or_never().is_none());
+
+    held.grow(1).unwrap();
+    stepper.run_until_stalled();
+    assert!(watching.now_or_never().is_some());
+
+    held.shrink(1);
+    let watching = watch_root();
+
+    held.force_grow(1);
+    stepper.run_until_stalled();
+    assert!(watching.now_or_never().is_some());
 }
 
 #[test]

@@ -94,6 +94,12 @@ impl MemoryQuotas {
             .set_capacity(http_and_feeds_capacity(config));
     }
 
+    /// Waits until the quotas hold more than the budget of `requests`, so that the block cache has
+    /// to shrink. Only one task may call it.
+    pub async fn until_borrowing(&self) {
+        self.root.until_used_above(self.requests.capacity()).await;
+    }
+
     /// Returns the capacity that the block cache may have now, out of its `planned_bytes`.
     pub fn block_cache_capacity(&self, planned_bytes: u64) -> u64 {
         let borrowed = self.root.used().saturating_sub(self.requests.capacity());
