@@ -12,8 +12,8 @@
 //!
 //! One budget has no key: incoming requests. A message cannot be rejected before gRPC has received
 //! all of it, even if it is above the size limit. Only gRPC's own quota stops a message of
-//! gigabytes, and it may cancel unrelated streams to do so. So that quota is twice the largest
-//! message, and only a burst that would endanger the process reaches it.
+//! gigabytes, and to do so it cancels a stream of each connection in turn, also those of Raft. So
+//! that quota is as large as the limit, and no load that the process can hold reaches it.
 
 mod quotas;
 
@@ -53,8 +53,9 @@ const _: () = assert!(
     "the incoming budget must cover a backlog as large as the request quota, plus messages in transit"
 );
 
-/// One gRPC message may have the limit divided by this. Decoding it takes two copies.
-const GRPC_MESSAGE_DIVISOR: u64 = 8;
+/// One gRPC message may have the limit divided by this, because decoding it takes two copies. A
+/// lower bound would end the streams of client-go, which packs 128 writes into one message.
+const GRPC_MESSAGE_DIVISOR: u64 = 2;
 
 /// More memtable memory only makes a restart slower.
 const MEMTABLES_MAX: u64 = 1 << 30;
@@ -77,7 +78,7 @@ pub struct MemoryPlan {
     pub block_cache: u64,
     /// `rocksdb.write-buffer-limit`.
     pub write_buffers: u64,
-    /// `server.grpc-memory-pool-quota`; does not count towards the limit.
+    /// `server.grpc-memory-pool-quota`; a last defence, which is not among the budgets.
     pub grpc: u64,
     /// `server.max-grpc-recv-msg-len`, capped by its share of the limit.
     pub grpc_message: u64,
@@ -303,9 +304,9 @@ mod tests {
     }
 
     #[test]
-    fn grpc_receives_no_message_that_the_limit_cannot_hold() {
+    fn grpc_rejects_only_what_the_limit_cannot_hold() {
         let small = limited(512).memory_plan();
-        assert_eq!((small.grpc_message, small.grpc), (64 << 20, 128 << 20));
+        assert_eq!((small.grpc_message, small.grpc), (256 << 20, 512 << 20));
 
         let large = limited(64 << 10);
         assert_eq!(
