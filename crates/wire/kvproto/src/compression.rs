@@ -25,7 +25,8 @@ const GZIP_FIRST_BYTE: u8 = 0x1f;
 pub enum Accepted {
     /// Only uncompressed messages.
     Nothing,
-    /// Also gzip, which client-go, TiDB Lightning and TiKV's stores can be configured to send.
+    /// Also gzip. TiKV's stores always use it for `CheckLeader`, and client-go and TiDB Lightning
+    /// have settings for it.
     Gzip,
 }
 
