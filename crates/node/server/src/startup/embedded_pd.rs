@@ -40,13 +40,6 @@ impl EmbeddedPd<'_> {
         };
         let advertised_peer = Some(&embedded.advertise_peer_addr).filter(|addr| !addr.is_empty());
 
-        // Only this quota stops a message of gigabytes, because gRPC checks a size after the last
-        // byte. The default of a standalone PD would exceed a small server's memory.
-        let defaults = pd::PdConfig::default();
-        let grpc_memory_quota = defaults
-            .grpc_memory_quota
-            .min(2 * node.memory.pd.capacity());
-
         let pd_config = pd::PdConfig {
             name: self.name(&advertised),
             client_urls: vec![listen],
@@ -65,8 +58,7 @@ impl EmbeddedPd<'_> {
             etcd: self.startup.config.etcd_limits(),
             security: node.security.clone(),
             on_fatal: self.startup.on_fatal.clone(),
-            grpc_memory_quota,
-            ..defaults
+            ..pd::PdConfig::default()
         };
 
         let folder = node.data_dir.pd_member();
