@@ -72,7 +72,8 @@ pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location>
     // Results and notices print the location, where a line break would begin a line of its own.
     if url.contains(char::is_control) {
         bail!(
-            "a location must have no control character, such as a line break; rename it, or name a symbolic link to it"
+            "a location must have no control character, such as a line break; rename it, or name \
+             a symbolic link to it"
         );
     }
 
