@@ -190,7 +190,7 @@ impl<'a> Region<'a> {
     }
 
     /// Splits the region at transactional keys.
-    pub async fn split(&self, keys: Vec<Vec<u8>>) -> anyhow::Result<()> {
+    pub async fn split_at(&self, keys: Vec<Vec<u8>>) -> anyhow::Result<()> {
         let mut request = kvrpcpb::SplitRegionRequest::default();
         request.set_split_keys(keys.into());
 

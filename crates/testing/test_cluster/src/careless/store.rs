@@ -37,7 +37,7 @@ pub(super) async fn split_off(target: &Target, name: &str) -> anyhow::Result<()>
     let prefix = txn_prefix(target, name);
     let region = Region::of(target, KeyKind::Txn, &prefix);
 
-    region.split(vec![prefix.clone(), end_of(&prefix)]).await
+    region.split_at(vec![prefix.clone(), end_of(&prefix)]).await
 }
 
 pub(super) async fn split_at_many_keys(
@@ -49,7 +49,7 @@ pub(super) async fn split_at_many_keys(
     let region = Region::of(target, KeyKind::Txn, &prefix);
 
     let keys = (0..count).map(|number| padded(numbered(&prefix, number), SPLIT_KEY_BYTES));
-    Outcome::of(region.split(keys.collect())).await
+    Outcome::of(region.split_at(keys.collect())).await
 }
 
 /// The region between the two keys would have both in each of its heartbeats.
@@ -65,7 +65,7 @@ pub(super) async fn split_at_long_keys(
         let short_key = numbered(&prefix, number);
         let region = Region::of(target, KeyKind::Txn, &short_key);
 
-        let split = region.split(vec![padded(short_key, key_bytes)]);
+        let split = region.split_at(vec![padded(short_key, key_bytes)]);
         outcomes.push(Outcome::of(split).await?);
     }
     Ok(Outcome::of_all(outcomes))

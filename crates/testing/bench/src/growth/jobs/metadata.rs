@@ -24,7 +24,7 @@ pub(super) async fn split_regions(site: &Site, count: usize) -> anyhow::Result<(
 
     for batch in keys.chunks(KEYS_PER_SPLIT) {
         let region = Region::of(target, KeyKind::Txn, &batch[0]);
-        region.split(batch.to_vec()).await?;
+        region.split_at(batch.to_vec()).await?;
     }
 
     // Only its cost matters: it fails with a verdict if new regions have not reported yet.
