@@ -5,8 +5,8 @@
 //! 2. A large request must fit into the quota, or it is rejected.
 //! 3. A large response counts against its connection's share until the client has read it.
 //! 4. The size of a response is known only once it is built. So PD builds one while both the share
-//!    and the quota have any room left, and then charges all of it. PD builds one list and one round
-//!    of watch events at a time, so they exceed the quota by about one of each.
+//!    and the quota have any room left, and then charges all of it. PD builds one list and one
+//!    round of watch events at a time, so they exceed the quota by about one of each.
 //! 5. PD cancels a call whose client does not read a large response in time.
 
 use std::pin::pin;
