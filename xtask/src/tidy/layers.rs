@@ -22,6 +22,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("engine_traits", "engine_rocks"),
     ("engine_traits", "engine_mem"),
     ("pd_client", "client"),
+    ("cluster_control", "client"),
     ("lock_manager", "mvcc"),
     ("lock_manager", "storage"),
     ("mvcc", "storage"),
