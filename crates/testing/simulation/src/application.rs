@@ -206,6 +206,12 @@ impl Process {
         let latency = Duration::from_micros(cluster.rng.below(latency_max));
         let loses_response = cluster.has_fault(REQUESTS_PER_LOSS);
 
+        // A client that stays connected nearly always finds out what its request has done.
+        if loses_response && self.crashes == Crashes::Sometimes && cluster.rng.chance(1, 3) {
+            cluster.count("application crashed");
+            self.has_crashed.store(true, Ordering::Relaxed);
+        }
+
         // The request has a task of its own, and so arrives even if the caller gives up.
         let network = cluster.clone();
         let served = cluster.runtime.spawner.spawn(async move {
