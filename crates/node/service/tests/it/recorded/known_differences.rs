@@ -20,6 +20,19 @@ pub(super) fn allows(rpc: &str, request: &Tree, ours: &Tree, theirs: &Tree) -> O
         .get("context")
         .map(|context| &context["isolation_level"]);
     let known_differences = match rpc {
+        // A read at the maximum timestamp does not pass a lock without `min_commit_ts`.
+        "KvGet" => {
+            field(request, "version") == u64::MAX && is_unpushable(&field(ours, "error")["locked"])
+        }
+        // Nor does the status of its primary lock let that reader pass.
+        "KvCheckTxnStatus"
+            if field(request, "caller_start_ts") == u64::MAX
+                && is_unpushable(&field(ours, "lock_info")) =>
+        {
+            let mut without_action = theirs.clone();
+            without_action.remove("action");
+            *ours == without_action
+        }
         // The commit timestamp lies above a rollback, and may be later than the client allows.
         "KvPrewrite" => {
             let differs = |name| {
@@ -54,6 +67,11 @@ pub(super) fn allows(rpc: &str, request: &Tree, ours: &Tree, theirs: &Tree) -> O
         _ => false,
     };
     known_differences.then_some(Then::GoOn)
+}
+
+/// Returns whether `lock_info` is a lock without `min_commit_ts`.
+fn is_unpushable(lock_info: &Value) -> bool {
+    lock_info.is_object() && lock_info.get("min_commit_ts").is_none()
 }
 
 /// Returns whether the locks in a response include shared locks.
