@@ -32,7 +32,7 @@ const MESSAGES_PER_BREAK: u64 = 300;
 const CALLS_PER_FAILURE: u64 = 10;
 
 /// A few commands fill a consumer's share of the smaller quota.
-const MEMORY_BYTES: [usize; 2] = [16 << 10, 64 << 20];
+const MEMORY_BYTES: [usize; 2] = [8 << 10, 64 << 20];
 
 /// The records of gaps in PD, by their keys.
 pub(crate) type RecordedGaps = Mutex<BTreeMap<Vec<u8>, Vec<u8>>>;
@@ -62,7 +62,7 @@ impl StoreFeeds {
             runtime: runtime.clone(),
         };
         let limits = Limits {
-            memory_bytes: MEMORY_BYTES[usize::from(cluster.rng.chance(3, 4))],
+            memory_bytes: MEMORY_BYTES[usize::from(cluster.rng.chance(1, 2))],
             round_interval: Duration::from_millis(5 + cluster.rng.below(60)),
         };
 

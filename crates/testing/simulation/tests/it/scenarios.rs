@@ -91,7 +91,6 @@ fn watches_rebuild_their_ranges_under_faults() {
         "watch resumed",
     ];
 
-    // Only about one seed in twenty has a congested subscription.
     check(Scenario::Watch, 1..=8, &events);
 }
 
