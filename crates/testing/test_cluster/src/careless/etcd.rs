@@ -150,7 +150,7 @@ pub(super) async fn put_compressed(
     name: &str,
     value_bytes: usize,
 ) -> anyhow::Result<Outcome> {
-    let kv = KvClient::new(target.connect_with_gzip(&target.pd.to_string()));
+    let kv = KvClient::new(target.connect_with_gzip(&target.pd.to_string()).await?);
 
     Outcome::of(put(&kv, prefix_of(target, name), value_bytes)).await
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const REJECTION_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// An error names a limit if it has one of these. "Exceeded" alone would match a timeout too.
-const LIMIT_WORDS: [&str; 11] = [
+const LIMIT_WORDS: [&str; 12] = [
     "limit",
     "max",
     "quota",
@@ -24,6 +24,7 @@ const LIMIT_WORDS: [&str; 11] = [
     "too many",
     "too_many",
     "space exceeded",
+    "'gzip' is disabled",
 ];
 
 /// What a cluster has done with a careless client.

@@ -107,7 +107,7 @@ pub(super) async fn put_compressed(
 ) -> anyhow::Result<Outcome> {
     let key = raw_prefix(target, name);
     let leader = Region::of(target, KeyKind::Raw, &key).leader().await?;
-    let client = TikvClient::new(target.connect_with_gzip(&leader.address));
+    let client = TikvClient::new(target.connect_with_gzip(&leader.address).await?);
 
     let mut request = RawPutRequest::default();
     request.set_key(key);

@@ -113,10 +113,18 @@ impl Target {
     }
 
     /// Returns a channel that compresses its requests.
-    pub(super) fn connect_with_gzip(&self, address: &str) -> Channel {
-        self.channel_builder()
+    pub(super) async fn connect_with_gzip(&self, address: &str) -> anyhow::Result<Channel> {
+        let channel = self
+            .channel_builder()
             .default_compression_algorithm(CompressionAlgorithms::GRPC_COMPRESS_GZIP)
-            .connect(address)
+            .connect(address);
+
+        // A request that waits for the connection is compressed by gRPC's polling thread, which
+        // then serves no other channel of this process for seconds.
+        let is_connected = channel.wait_for_connected(TIMEOUT).await;
+        anyhow::ensure!(is_connected, "failed to connect to {address}");
+
+        Ok(channel)
     }
 
     /// Returns a channel whose unread responses stay in the server. By default, gRPC would widen
