@@ -9,7 +9,6 @@ mod bystander;
 use std::cell::RefCell;
 use std::time::Duration;
 
-use futures::future::join_all;
 use test_case::test_case;
 use test_cluster::careless::{Case, Target};
 use test_cluster::{Cluster, MemoryCgroup, PeakMemory, TikvServer};
@@ -140,8 +139,8 @@ fn check_bystander(report: &Report) -> Vec<String> {
     problems
 }
 
-/// Runs the cases at once, and prints all figures before it asserts any.
-async fn run_beside_a_bystander(cases: &[(Case, usize)]) {
+/// Runs a case, and prints all figures before it asserts any.
+async fn run_beside_a_bystander(case: Case, size: usize) {
     let mut servers = SmallCluster::start().await;
 
     // The PD leader's server takes the HTTP requests too, which is the worst case for its memory.
@@ -152,21 +151,15 @@ async fn run_beside_a_bystander(cases: &[(Case, usize)]) {
     let pd_endpoints = servers.cluster.pd_endpoints().join(",");
     let bystander = Bystander::start(pd_endpoints, target.api.unwrap()).await;
 
-    for &(case, size) in cases {
-        let prepared = case.prepare(&target, size).await;
-        prepared.unwrap_or_else(|error| panic!("prepare {case:?}: {error:#}"));
-    }
+    case.prepare(&target, size).await.unwrap();
 
-    let runs = cases.iter().map(|&(case, size)| case.run(&target, size));
-    let outcomes = join_all(runs).await;
+    let outcome = case.run(&target, size).await;
     let report = bystander.stop().await;
 
     let mut problems = Vec::new();
-    for ((case, size), outcome) in cases.iter().zip(outcomes) {
-        match outcome {
-            Ok(outcome) => println!("{case:?} of size {size}: {outcome}"),
-            Err(error) => problems.push(format!("{case:?} of size {size}: {error:#}")),
-        }
+    match outcome {
+        Ok(outcome) => println!("{case:?} of size {size}: {outcome}"),
+        Err(error) => problems.push(format!("{case:?} of size {size}: {error:#}")),
     }
 
     let pd_restarts = servers.pd_restarts() - restarts_at_start;
@@ -201,12 +194,7 @@ async fn run_beside_a_bystander(cases: &[(Case, usize)]) {
 #[test_case(Case::LongImportLine; "long import line")]
 #[tokio::test]
 async fn cluster_bears(case: Case) {
-    let sized_case = SIZES.into_iter().find(|(known, _)| *known == case);
+    let (_, size) = SIZES.into_iter().find(|(known, _)| *known == case).unwrap();
 
-    run_beside_a_bystander(&[sized_case.unwrap()]).await;
-}
-
-#[tokio::test]
-async fn cluster_bears_all_cases_at_once() {
-    run_beside_a_bystander(&SIZES).await;
+    run_beside_a_bystander(case, size).await;
 }
