@@ -1,5 +1,7 @@
 //! The memory usage of in-memory pessimistic locks and of lock waiters.
 
+use std::hint::black_box;
+
 use super::line::{Line, Target};
 use crate::lab::Lab;
 use crate::target::{Pending, Store, bytes_of_thread, key};
@@ -39,12 +41,20 @@ fn let_wait(store: &Store, keys: Keys, count: u64) -> anyhow::Result<Option<f64>
     let mut polled = 0;
     for number in 0..count {
         let mut request = store.lock(&keys.key(number), 2 + number)?;
-        polled += size_of_val(&*request) as u64;
+        polled += allocated_bytes(size_of_val(&*request));
         let response = store.begin(&mut request);
         anyhow::ensure!(response.is_none(), "{response:?} for a key that is locked");
         waiting.push(request);
     }
     Ok(each(before, bytes_of_thread(), count, polled))
+}
+
+/// Returns what an allocation of `size` takes, which the allocator rounds up to a size class.
+fn allocated_bytes(size: usize) -> u64 {
+    let before = bytes_of_thread().unwrap_or(0);
+    let _allocation = black_box(Vec::<u8>::with_capacity(size));
+
+    bytes_of_thread().unwrap_or(0).wrapping_sub(before)
 }
 
 fn each(before: Option<u64>, after: Option<u64>, count: u64, beside: u64) -> Option<f64> {
