@@ -228,10 +228,19 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use engine_traits::{KvEngine as _, WriteBatch as _, WriteOptions};
+    use engine_traits::{KvEngine as _, Peekable as _, WriteBatch as _, WriteOptions};
 
     use super::*;
     use crate::{Config, RocksEngine};
+
+    fn create_file(engine: &RocksEngine, directory: &Path, cf: Cf) -> PathBuf {
+        let path = directory.join(cf.name());
+
+        let mut writer = engine.create_file(cf, &path, Compression::Lz4).unwrap();
+        writer.put(b"key", b"value").unwrap();
+        writer.finish().unwrap();
+        path
+    }
 
     /// A file with the sequence number 0 would be visible to every snapshot, also to one that was
     /// taken during the ingest and misses the other file.
@@ -244,15 +253,8 @@ mod tests {
         batch.put(Cf::Raft, b"state", b"");
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
-        let create_file = |cf: Cf| {
-            let path = directory.path().join(cf.name());
-            let mut writer = engine.create_file(cf, &path, Compression::Lz4).unwrap();
-            writer.put(b"key", b"value").unwrap();
-            writer.finish().unwrap();
-            path
-        };
-        let values = create_file(Cf::Default);
-        let records = create_file(Cf::Write);
+        let values = create_file(&engine, directory.path(), Cf::Default);
+        let records = create_file(&engine, directory.path(), Cf::Write);
 
         let db = engine.database.db();
         let sequence_before = db.latest_sequence_number();
@@ -264,5 +266,38 @@ mod tests {
         engine.ingest_atomically(&files).unwrap();
 
         assert!(db.latest_sequence_number() > sequence_before);
+    }
+
+    /// RocksDB rejects an ingest if another flush of one of its column families is just ending.
+    #[test]
+    fn ingests_succeed_beside_flushes() {
+        const INGESTS: usize = 150;
+
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path().join("db"), &Config::default()).unwrap();
+
+        let put = |cf: Cf| {
+            let mut batch = engine.write_batch();
+            batch.put(cf, b"key", b"written");
+            engine.write(batch, &WriteOptions::default()).unwrap();
+        };
+
+        let values = create_file(&engine, directory.path(), Cf::Default);
+        let records = create_file(&engine, directory.path(), Cf::Write);
+        let files = [
+            (Cf::Default, values.as_path()),
+            (Cf::Write, records.as_path()),
+        ];
+
+        for _ in 0..INGESTS {
+            put(Cf::Default);
+            engine.database.start_flush(Cf::Default).unwrap();
+            put(Cf::Write);
+
+            engine.ingest_atomically(&files).unwrap();
+        }
+
+        let value = engine.get(Cf::Write, b"key").unwrap();
+        assert_eq!(value.as_deref(), Some(&b"value"[..]));
     }
 }

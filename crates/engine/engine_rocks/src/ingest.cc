@@ -10,6 +10,9 @@
 #include <rocksdb/options.h>
 #include <rocksdb/snapshot.h>
 
+// Each attempt waits for a flush, so only a new race with another one makes it fail again.
+constexpr int kAttemptsMax = 100;
+
 // A `rocksdb_t` and a `rocksdb_column_family_handle_t` of the C API begin with a pointer to the
 // C++ object.
 
@@ -53,7 +56,14 @@ extern "C" void engine_rocks_ingest(rocksdb::DB** db, const ExternalFile* files,
     snapshot.emplace(*db);
   }
 
+  // RocksDB flushes first if a file overlaps a memtable. If an earlier flush of one of the column
+  // families is just ending, it may still see that memtable afterwards. It then adds no file, and
+  // asks for another attempt.
   rocksdb::Status status = (*db)->IngestExternalFiles(args);
+  for (int attempt = 1; status.IsTryAgain() && attempt < kAttemptsMax; attempt++) {
+    status = (*db)->IngestExternalFiles(args);
+  }
+
   if (!status.ok()) {
     *error = strdup(status.ToString().c_str());
   }
