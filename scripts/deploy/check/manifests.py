@@ -28,6 +28,7 @@ OTHER_VALUES = [
     "backup.extraArgs={--rate-limit=50MiB}",
     "backup.schedule=@daily",
     "config.gc.batch-keys=256",
+    "config.security.encryption.allow-plaintext-data=true",
     "config.security.encryption.data-encryption-method=plaintext",
     "encryption.masterKey=next.key",
     "encryption.secretName=keys",
