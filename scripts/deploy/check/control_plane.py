@@ -134,6 +134,15 @@ class ControlPlane:
     def items(self, path: str) -> list[Object]:
         return list(self.get(path)["items"])
 
+    def remove_pod(self, pod_name: str) -> None:
+        """Removes a pod whose containers have stopped, as the kubelet does."""
+        try:
+            self.send("DELETE", f"{NAMESPACE_PATH}/pods/{pod_name}", {"gracePeriodSeconds": 0})
+        except urllib.error.HTTPError as error:
+            # The API server removes the finished pod of a Job without waiting for the kubelet.
+            if error.code != HTTPStatus.NOT_FOUND:
+                raise
+
     def try_evict(self, pod_name: str) -> bool:
         """Evicts a pod as a node drain does. Returns false if a disruption budget forbids it."""
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod_name}}

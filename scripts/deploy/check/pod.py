@@ -62,7 +62,7 @@ class Pod:
 
         self.deletion_requested.wait()
         self.sandbox.disconnect()
-        self._control_plane.send("DELETE", self._path, {"gracePeriodSeconds": 0})
+        self._control_plane.remove_pod(self.name)
 
     def _spawn(self, container: Object) -> subprocess.Popen[bytes]:
         """Returns a process that passes signals to the container, and has its exit code."""
