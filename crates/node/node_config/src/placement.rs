@@ -104,8 +104,8 @@ pub struct EmbeddedEtcdConfig {
     /// Maximum total size of the live keys and values in the etcd store, all of which are held in
     /// memory, from 1 MiB to 8 GiB. A put beyond it is rejected with
     /// `etcdserver: mvcc: database space exceeded`. Raise it for an application that stores its
-    /// data there. A put is also rejected once the keys take a quarter of `memory-usage-limit`,
-    /// each with about 300 bytes of overhead.
+    /// data there. A put is also rejected once the keys and leases take a quarter of
+    /// `memory-usage-limit`, each with about 300 bytes of overhead.
     pub quota_backend_bytes: ReadableSize,
     /// Maximum size of the overwritten and deleted values in the etcd store, from 1 MiB to 8 GiB.
     /// Beyond it the oldest are compacted, and a watch from an earlier revision is notified of the

@@ -314,12 +314,12 @@ impl Writer {
             failure: None,
         };
 
-        for job in jobs {
-            job(self, &mut group);
+        self.compact_overdue_history(&mut group);
 
-            if group.is_full() {
-                break;
-            }
+        while !group.is_full()
+            && let Some(job) = jobs.next()
+        {
+            job(self, &mut group);
         }
         METADATA_GROUP_JOBS.observe(group.done.len() as f64);
 
@@ -365,6 +365,28 @@ impl Writer {
             written = self.write(number, &batch, durability).await;
         }
         written
+    }
+
+    /// Compacts the etcd history ahead of the queued jobs, if it is far beyond its limits.
+    ///
+    /// An ordinary compaction is a job at the end of the queue, and the jobs before it can add any
+    /// amount of history: a put with `ignore_value` is tiny, but copies the whole value.
+    fn compact_overdue_history(&mut self, group: &mut Group) {
+        while !group.is_full() {
+            let overdue = self.shared.read().state.etcd().compaction_overdue();
+            let Some(revision) = overdue else {
+                return;
+            };
+
+            let plan = |state: &PdState| -> Result<(Vec<Change>, ())> {
+                let changes = state.etcd().plan_compact(revision)?;
+                Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
+            };
+            if let Err(error) = self.plan(plan, group) {
+                tracing::warn!(%error, revision, "failed to compact etcd history");
+                return;
+            }
+        }
     }
 
     /// The job that loads one page of regions.

@@ -1,5 +1,5 @@
 //! Plans PD's own writes to the etcd store. They have no client that waits for a response, so only
-//! their changes are returned. No IO.
+//! their changes are returned. They may use the store's reserve, which clients cannot fill. No IO.
 
 use kvproto::etcdserverpb::RequestOp;
 use pd_etcd::{EtcdResult, EtcdState, requests};
@@ -12,8 +12,8 @@ pub fn plan_put(
     key: impl Into<Vec<u8>>,
     value: impl Into<Vec<u8>>,
 ) -> EtcdResult<Vec<Change>> {
-    let (changes, _) = etcd.plan_put(&requests::put(key, value))?;
-    Ok(changes.into_iter().map(Change::Etcd).collect())
+    let put = requests::put_op(requests::put(key, value));
+    plan_txn(etcd, vec![put])
 }
 
 /// Plans deleting a key, if it exists.
@@ -24,6 +24,6 @@ pub fn plan_delete(etcd: &EtcdState, key: impl Into<Vec<u8>>) -> EtcdResult<Vec<
 
 /// Plans `operations` as one transaction.
 pub fn plan_txn(etcd: &EtcdState, operations: Vec<RequestOp>) -> EtcdResult<Vec<Change>> {
-    let (changes, _) = etcd.plan_txn(&requests::txn(operations))?;
+    let changes = etcd.plan_txn_with_reserve(&requests::txn(operations))?;
     Ok(changes.into_iter().map(Change::Etcd).collect())
 }

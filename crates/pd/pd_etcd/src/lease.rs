@@ -24,6 +24,11 @@ const EXPIRE_AT_ONCE: usize = 128;
 /// An upper bound of what the deletion of a key adds to a batch beyond the key itself: the position
 /// in the log and the framing of the event. It also covers the deletion of a lease's own record.
 const DELETION_OVERHEAD_BYTES: usize = WRITE_OVERHEAD_BYTES + 40;
+/// An estimate of the memory of a lease: its entries in two half-full B-trees, and the first node
+/// of its set of keys.
+const LEASE_MEMORY_BYTES: usize = 320;
+/// An estimate of the further memory of a key that has a lease: its entries in two such B-trees.
+const ATTACHMENT_MEMORY_BYTES: usize = 80;
 
 /// An etcd lease. Its keys are deleted when no keep-alive arrives within the TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +88,11 @@ impl Leases {
     /// Returns the earliest expiry time.
     pub fn next_end(&self) -> Option<Instant> {
         self.by_end.first().map(|(at, _)| *at)
+    }
+
+    /// Returns the estimated memory of the leases, without that of the keys themselves.
+    pub(super) fn memory(&self) -> usize {
+        self.leases.len() * LEASE_MEMORY_BYTES + self.by_key.len() * ATTACHMENT_MEMORY_BYTES
     }
 
     pub(super) fn begin(&mut self, now: Instant) {

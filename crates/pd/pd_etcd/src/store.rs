@@ -20,6 +20,11 @@ const VERSION_OVERHEAD: usize = 96;
 /// in the blocks of live keys, and the rounding of their allocations. It counts only towards the
 /// limits of memory, so that a configured size holds the same data in every release.
 const VERSION_INDEX_BYTES: usize = 192;
+/// How far PD's own writes may exceed the limits of live data. A client that fills the store must
+/// not keep PD from saving its settings, roles and safe points.
+const PD_RESERVE_BYTES: usize = 8 << 20;
+/// A compaction is overdue once history has this many times its limit.
+const OVERDUE_HISTORY_FACTOR: usize = 2;
 
 /// The size limits of the etcd store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +43,8 @@ pub struct EtcdLimits {
     pub txn_operations_max: usize,
     /// The maximum bytes of a response. Default 64 MiB.
     pub response_bytes_max: usize,
-    /// Like `live_bytes_max` for the estimated memory, which for tiny keys is three times their
-    /// bytes. Default: no limit.
+    /// Like `live_bytes_max` for the estimated memory of the keys and the leases. Tiny keys take
+    /// three times their bytes. Default: no limit.
     pub live_memory_max: usize,
     /// Like `history_bytes_max` for the estimated memory. Default: no limit.
     pub history_memory_max: usize,
@@ -168,6 +173,8 @@ pub struct EtcdState {
     live: Size,
     /// All versions.
     total: Size,
+    /// The current versions at the time when the limits were set. They may exceed those limits.
+    live_when_limited: Size,
 }
 
 /// The size of some versions.
@@ -244,12 +251,14 @@ impl EtcdState {
             leases: Leases::default(),
             live: Size::default(),
             total: Size::default(),
+            live_when_limited: Size::default(),
         }
     }
 
     /// Sets the limits. Data that already exceeds them stays until it is compacted or deleted.
     pub fn set_limits(&mut self, limits: EtcdLimits) {
         self.limits = limits;
+        self.live_when_limited = self.live;
     }
 
     /// Returns the current limits.
@@ -282,14 +291,30 @@ impl EtcdState {
         self.total.bytes
     }
 
-    /// Returns how many more bytes of live keys and values the limits admit.
+    /// Returns how many more bytes of live keys and values a client may store.
     pub(super) fn free_bytes(&self) -> usize {
-        let free_bytes = self.limits.live_bytes_max.saturating_sub(self.live.bytes);
-        let free_memory = self
-            .limits
-            .live_memory_max
-            .saturating_sub(self.live.memory());
+        let memory = self.live.memory() + self.leases.memory();
 
+        let free_bytes = self.limits.live_bytes_max.saturating_sub(self.live.bytes);
+        let free_memory = self.limits.live_memory_max.saturating_sub(memory);
+        free_bytes.min(free_memory)
+    }
+
+    /// Returns how many more bytes of live keys and values PD itself may store.
+    ///
+    /// If the limits were set below the existing data, the reserve begins at the size of that data.
+    /// Leases do not count, because clients can add them to a full store.
+    pub(super) fn free_bytes_with_reserve(&self) -> usize {
+        let existing = self.live_when_limited;
+        let bytes_max = self.limits.live_bytes_max.max(existing.bytes);
+        let memory_max = self.limits.live_memory_max.max(existing.memory());
+
+        let free_bytes = bytes_max
+            .saturating_add(PD_RESERVE_BYTES)
+            .saturating_sub(self.live.bytes);
+        let free_memory = memory_max
+            .saturating_add(PD_RESERVE_BYTES)
+            .saturating_sub(self.live.memory());
         free_bytes.min(free_memory)
     }
 
@@ -337,13 +362,25 @@ impl EtcdState {
     /// Returns the revision to compact at, if history exceeds its limits. It frees an eighth at a
     /// time, so that the work is amortized over many writes.
     pub fn compaction_due(&self) -> Option<i64> {
+        self.compaction_beyond(1)
+    }
+
+    /// Like [`EtcdState::compaction_due`], but only if history is far beyond its limits. That
+    /// happens when writes outrun the compactions, so the caller should admit no further write.
+    pub fn compaction_overdue(&self) -> Option<i64> {
+        self.compaction_beyond(OVERDUE_HISTORY_FACTOR)
+    }
+
+    /// Returns the revision to compact at, if history exceeds `factor` times one of its limits.
+    fn compaction_beyond(&self, factor: usize) -> Option<i64> {
         let limits = &self.limits;
         let history_bytes = self.total.bytes - self.live.bytes;
         let history_memory = self.total.memory() - self.live.memory();
 
-        let is_within_limits = history_bytes <= limits.history_bytes_max
-            && history_memory <= limits.history_memory_max
-            && self.log.len() <= limits.history_revisions_max;
+        let is_within = |used: usize, limit: usize| used <= limit.saturating_mul(factor);
+        let is_within_limits = is_within(history_bytes, limits.history_bytes_max)
+            && is_within(history_memory, limits.history_memory_max)
+            && is_within(self.log.len(), limits.history_revisions_max);
         if is_within_limits {
             return None;
         }

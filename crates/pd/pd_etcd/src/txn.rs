@@ -54,13 +54,32 @@ impl EtcdState {
         request: &TxnRequest,
         bytes_max: usize,
     ) -> EtcdResult<(Vec<EtcdChange>, TxnResponse)> {
+        let mut plan = Plan::new(self);
+        plan.response_bytes = plan.response_bytes.min(bytes_max);
+
+        self.complete_txn_plan(plan, request)
+    }
+
+    /// Plans a transaction of PD itself. It may use a reserve beyond the limits of live data, so it
+    /// succeeds in a store that clients have filled.
+    pub fn plan_txn_with_reserve(&self, request: &TxnRequest) -> EtcdResult<Vec<EtcdChange>> {
+        let mut plan = Plan::new(self);
+        plan.free_bytes = self.free_bytes_with_reserve();
+
+        let (changes, _) = self.complete_txn_plan(plan, request)?;
+        Ok(changes)
+    }
+
+    /// Validates a transaction, and runs it within the budgets of the empty `plan`.
+    fn complete_txn_plan(
+        &self,
+        mut plan: Plan<'_>,
+        request: &TxnRequest,
+    ) -> EtcdResult<(Vec<EtcdChange>, TxnResponse)> {
         let mut left = self.limits.txn_operations_max.saturating_mul(NESTED_FACTOR);
         check_txn(request, self.limits.txn_operations_max, &mut left)?;
         footprint(request.get_success())?;
         footprint(request.get_failure())?;
-
-        let mut plan = Plan::new(self);
-        plan.response_bytes = plan.response_bytes.min(bytes_max);
 
         let path = self.choose_branches(request, &plan.scanned)?;
         let response = plan.txn(request, &path)?;

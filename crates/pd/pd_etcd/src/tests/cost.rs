@@ -3,6 +3,7 @@
 use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, RequestOp, TxnRequest,
 };
+use runtime::Stepper;
 
 use crate::range::ScannedKeys;
 use crate::{EtcdError, EtcdLimits, EtcdState, KeyRange, WatchFilter, requests};
@@ -143,4 +144,24 @@ fn tiny_keys_count_with_their_overhead_towards_the_limits_of_memory() {
         put(&mut state, key(number));
     }
     assert!(state.compaction_due().is_some());
+}
+
+#[test]
+fn leases_count_towards_the_limit_of_memory() {
+    let now = Stepper::new(1).clock().now();
+    let mut state = EtcdState::new(EtcdLimits {
+        live_memory_max: 10_000,
+        ..EtcdLimits::default()
+    });
+
+    let request = requests::put("k", "v");
+    assert!(state.plan_put(&request).is_ok());
+
+    for id in 1..=100 {
+        let (changes, _) = state.plan_lease_grant(id, 60, now).unwrap();
+        for change in changes {
+            state.apply(change);
+        }
+    }
+    assert_eq!(state.plan_put(&request).unwrap_err(), EtcdError::NoSpace);
 }

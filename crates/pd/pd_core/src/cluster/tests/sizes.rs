@@ -2,10 +2,11 @@
 
 use kvproto::etcdserverpb::DeleteRangeRequest;
 use pd_etcd::meta_store::CHANGE_BYTES_MAX;
-use pd_etcd::{EtcdChange, EtcdResult, EtcdState, requests};
+use pd_etcd::{EtcdChange, EtcdError, EtcdResult, EtcdState, requests};
 use runtime::Instant;
 
 use super::*;
+use crate::etcd_writes;
 
 const MIB: usize = 1 << 20;
 const LEASE: i64 = 7;
@@ -213,4 +214,52 @@ fn durable_read_does_not_look_between_the_steps_of_a_deletion() {
     world.stepper.block_on(putting).unwrap();
 
     assert_eq!(world.stepper.block_on(reading), Ok(2));
+}
+
+#[test]
+fn queued_overwrites_do_not_outrun_the_compaction_of_history() {
+    let world = World::new();
+    world.cluster.set_etcd_limits(EtcdLimits {
+        history_bytes_max: MIB,
+        ..EtcdLimits::default()
+    });
+
+    let overwrite = |etcd: &EtcdState| -> EtcdResult<Vec<EtcdChange>> {
+        let (changes, _) = etcd.plan_put(&requests::put("k", vec![0_u8; MIB]))?;
+        Ok(changes)
+    };
+    let puts = (0..40).map(|_| world.change_etcd(overwrite));
+    let results = world.stepper.block_on(join_all(puts));
+    assert!(results.iter().all(Result::is_ok));
+
+    // The live value, twice the limit of history, and what the last group has added.
+    let bytes_max = MIB + 2 * MIB + (GROUP_BYTES_MAX + MIB);
+    let total_bytes = world.cluster.read(|state| state.etcd().total_bytes());
+    assert!(total_bytes <= bytes_max, "{total_bytes}");
+    assert_eq!(world.on_disk().etcd().revision(), 41);
+}
+
+#[test]
+fn store_above_its_limit_rejects_clients_but_leaves_pd_a_reserve() {
+    let world = World::new();
+    world.put_keys(12, MIB, NO_LEASE);
+    world.cluster.set_etcd_limits(EtcdLimits {
+        live_bytes_max: MIB,
+        ..EtcdLimits::default()
+    });
+
+    let put_as_pd = |value_bytes: usize| {
+        world.cluster.read(|state| {
+            etcd_writes::plan_put(state.etcd(), "own", vec![0_u8; value_bytes]).map(drop)
+        })
+    };
+    assert_eq!(put_as_pd(MIB), Ok(()));
+    assert_eq!(put_as_pd(9 * MIB), Err(EtcdError::NoSpace));
+
+    let client_puts = world.put_keys(1, 16, NO_LEASE);
+    assert_eq!(client_puts, [Err(Error::Etcd(EtcdError::NoSpace))]);
+
+    let deletion = world.change_etcd(plan_prefix_deletion);
+    world.stepper.block_on(deletion).unwrap();
+    assert_eq!(world.put_keys(1, 16, NO_LEASE), [Ok(())]);
 }
