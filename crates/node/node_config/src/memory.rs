@@ -12,8 +12,9 @@
 //!
 //! One budget has no key: incoming requests. A message cannot be rejected before gRPC has received
 //! all of it, even if it is above the size limit. Only gRPC's own quota stops a message of
-//! gigabytes, and to do so it cancels a stream of each connection in turn, also those of Raft. So
-//! that quota is as large as the limit, and no load that the process can hold reaches it.
+//! gigabytes, or hundreds of large messages at once. To do so it cancels a stream of each
+//! connection in turn, also those of Raft, so it should be as large as the process can bear. That
+//! is a third of the limit: the default limit leaves as much of the machine's memory free.
 
 mod quotas;
 
@@ -53,10 +54,18 @@ const _: () = assert!(
     "the incoming budget must cover a backlog as large as the request quota, plus messages in transit"
 );
 
-/// One gRPC message may have the limit divided by this, because decoding it takes two copies. A
-/// lower bound would end the streams of client-go, which packs 128 writes into one message.
-const GRPC_MESSAGE_DIVISOR: u64 = 2;
+/// The receive buffers of a gRPC port may take the limit divided by this.
+const GRPC_BUFFERS_DIVISOR: u64 = 3;
+/// One gRPC message may have the limit divided by this. A lower bound would end the streams of
+/// client-go, which packs 128 writes into one message.
+const GRPC_MESSAGE_DIVISOR: u64 = 6;
+const _: () = assert!(
+    GRPC_MESSAGE_DIVISOR == 2 * GRPC_BUFFERS_DIVISOR,
+    "decoding a message takes two copies, which must need no more memory than full buffers"
+);
 
+/// PD's messages are small, so its port needs no more than a standalone PD has.
+const PD_GRPC_MAX: usize = 512 << 20;
 /// More memtable memory only makes a restart slower.
 const MEMTABLES_MAX: u64 = 1 << 30;
 /// More pending writes only increase the latency of each.
@@ -124,7 +133,7 @@ impl MemoryPlan {
         // However small the limit, a message can carry the largest write with its framing.
         let two_writes = storage.max_write_size.0.saturating_mul(2);
         let affordable_message = (limit / GRPC_MESSAGE_DIVISOR).max(two_writes);
-        let grpc = affordable_message.saturating_mul(2);
+        let grpc = (limit / GRPC_BUFFERS_DIVISOR).max(two_writes.saturating_mul(2));
 
         MemoryPlan {
             limit,
@@ -154,6 +163,15 @@ impl MemoryPlan {
     /// Returns the budget for the Raft entries that followers have not applied yet.
     pub fn raft_backlog(&self) -> u64 {
         raft_backlog(self.limit)
+    }
+
+    /// Returns the quota for the receive buffers of the embedded PD's client port.
+    pub fn pd_grpc(&self) -> usize {
+        let share = usize::try_from(self.limit / GRPC_BUFFERS_DIVISOR).unwrap_or(usize::MAX);
+
+        // PD does not start with room for fewer than two messages.
+        let two_messages = 2 * pd::MESSAGE_BYTES_MAX;
+        share.clamp(two_messages, PD_GRPC_MAX)
     }
 
     /// Returns the sum of all budgets and the base amount.
@@ -304,9 +322,23 @@ mod tests {
     }
 
     #[test]
-    fn grpc_rejects_only_what_the_limit_cannot_hold() {
+    fn grpc_takes_no_more_than_the_default_limit_leaves_free() {
+        for machine_mib in [512, 1 << 10, 8 << 10] {
+            let plan = limited(machine_mib / 4 * 3).memory_plan();
+            let free_bytes = (machine_mib << 20) - plan.limit;
+
+            assert!(plan.grpc <= free_bytes, "{plan:?}");
+            assert!(2 * plan.grpc_message <= free_bytes, "{plan:?}");
+            assert!(plan.pd_grpc() as u64 <= free_bytes, "{plan:?}");
+        }
+    }
+
+    #[test]
+    fn grpc_accepts_the_batches_of_ordinary_clients() {
+        // A batch of 64 writes of 1 MiB, and 16 concurrent writes of 8 MiB.
         let small = limited(512).memory_plan();
-        assert_eq!((small.grpc_message, small.grpc), (256 << 20, 512 << 20));
+        assert!(small.grpc_message > 64 << 20, "{small:?}");
+        assert!(small.grpc > 16 * (8 << 20), "{small:?}");
 
         let large = limited(64 << 10);
         assert_eq!(

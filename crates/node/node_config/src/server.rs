@@ -44,10 +44,10 @@ pub struct ServerConfig {
     pub grpc_concurrency: usize,
     /// Maximum number of concurrent streams on one gRPC connection.
     pub grpc_concurrent_stream: u32,
-    /// Memory quota for the receive buffers of each gRPC port. 0 means `memory-usage-limit`, and at
-    /// least four times `storage.max-write-size`. When the quota is exhausted, gRPC cancels
-    /// arbitrary requests and closes connections. To slow clients down instead, leave it unset and
-    /// use `storage.memory-quota`.
+    /// Memory quota for the receive buffers of each gRPC port. 0 means a third of
+    /// `memory-usage-limit`, and at least four times `storage.max-write-size`. When the quota is
+    /// exhausted, gRPC cancels arbitrary requests and closes connections. To slow clients down
+    /// instead, leave it unset and use `storage.memory-quota`.
     pub grpc_memory_pool_quota: ReadableSize,
     /// Initial gRPC flow control window: the bytes that a peer may send on a stream before it must
     /// wait for the server to read them.
@@ -63,7 +63,7 @@ pub struct ServerConfig {
     /// `server.max-grpc-recv-msg-len` limits messages between stores.
     pub max_grpc_send_msg_len: ReadableSize,
     /// Maximum size of a received gRPC message; it cannot exceed gRPC's own limit of 2 GiB. The
-    /// server lowers it to half of `memory-usage-limit`, but not below twice
+    /// server lowers it to a sixth of `memory-usage-limit`, but not below twice
     /// `storage.max-write-size`. A larger message gets `RESOURCE_EXHAUSTED`, which ends its stream
     /// and fails all requests in flight on it. Clients pack up to 128 writes of
     /// `storage.max-write-size` into one message, so prefer that key, which rejects only the

@@ -55,6 +55,7 @@ impl EmbeddedPd<'_> {
             gc_reclaim: embedded.gc_reclaim,
             separate_keyspaces: embedded.separate_keyspaces,
             memory: node.memory.pd.clone(),
+            grpc_memory_quota: self.startup.config.memory_plan().pd_grpc(),
             etcd: self.startup.config.etcd_limits(),
             security: node.security.clone(),
             on_fatal: self.startup.on_fatal.clone(),

@@ -66,6 +66,8 @@ pub enum Case {
     UnreadWatches,
     /// The import of a line with a value of this many MiB.
     LongImportLine,
+    /// One uncompressed raw put with a value of this many MiB.
+    LargeRawPut,
 }
 
 impl Case {
@@ -92,7 +94,8 @@ impl Case {
             | Case::SharedLocks
             | Case::LockWaiters
             | Case::UnreadWatches
-            | Case::LongImportLine => Ok(()),
+            | Case::LongImportLine
+            | Case::LargeRawPut => Ok(()),
         }
     }
 
@@ -126,6 +129,7 @@ impl Case {
             Case::UnreadEscapedResponses => http_api::get_without_reading(target, name, size).await,
             Case::UnreadWatches => http_api::watch_without_reading(target, name, size).await,
             Case::LongImportLine => import::import_long_line(target, name, size).await,
+            Case::LargeRawPut => store::put_uncompressed(target, name, size * MIB).await,
         }
     }
 

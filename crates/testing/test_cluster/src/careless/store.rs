@@ -1,9 +1,9 @@
-//! Careless clients of a store: splits, range deletions, compression and unread responses.
+//! Careless clients of a store: splits, range deletions, large puts and unread responses.
 
 use anyhow::{bail, ensure};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use grpcio::WriteFlags;
-use kvproto::kvrpcpb::{RawDeleteRangeRequest, RawPutRequest};
+use kvproto::kvrpcpb::{Context, RawDeleteRangeRequest, RawPutRequest};
 use kvproto::tikvpb::{
     BatchCommandsRequest, BatchCommandsRequest_Request, BatchCommandsRequest_Request_oneof_cmd,
     TikvClient,
@@ -109,12 +109,34 @@ pub(super) async fn put_compressed(
     let leader = Region::of(target, KeyKind::Raw, &key).leader().await?;
     let client = TikvClient::new(target.connect_with_gzip(&leader.address).await?);
 
+    put_zeros(&client, leader.context, key, value_bytes).await
+}
+
+pub(super) async fn put_uncompressed(
+    target: &Target,
+    name: &str,
+    value_bytes: usize,
+) -> anyhow::Result<Outcome> {
+    let key = raw_prefix(target, name);
+    let leader = Region::of(target, KeyKind::Raw, &key).leader().await?;
+    let client = TikvClient::new(target.connect(&leader.address));
+
+    put_zeros(&client, leader.context, key, value_bytes).await
+}
+
+/// Sends one raw put, and does not retry it.
+async fn put_zeros(
+    client: &TikvClient,
+    context: Context,
+    key: Vec<u8>,
+    value_bytes: usize,
+) -> anyhow::Result<Outcome> {
     let mut request = RawPutRequest::default();
     request.set_key(key);
     request.set_value(vec![0; value_bytes]);
 
     Outcome::of(async {
-        let response = request.start(&client, leader.context.clone())?.await?;
+        let response = request.start(client, context)?.await?;
         if response.has_region_error() {
             bail!("{:?}", response.get_region_error());
         }
