@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use external_storage::{Cipher, ExternalStorage, IV_BYTES, Sha256, sha256};
+use external_storage::{Cipher, ExternalStorage, IV_BYTES, NewDirectories, Sha256, sha256};
 use kvproto::brpb::{
     BackupMeta, CipherInfo, File, StorageBackend, StorageBackend_oneof_backend as Backend,
     StreamBackupTaskInfo,
@@ -125,7 +125,7 @@ impl Location {
         })
     }
 
-    fn backend(&self) -> Result<StorageBackend> {
+    pub(crate) fn backend(&self) -> Result<StorageBackend> {
         match &self.place {
             Place::Url(url) => {
                 external_storage::parse_url(url).map_err(|error| Error::Invalid(error.to_string()))
@@ -153,10 +153,10 @@ impl Location {
     }
 
     /// Creates the directory, if the location is one.
-    pub(crate) fn create_directory(&self) -> Result<()> {
+    pub(crate) fn create_directory(&self) -> Result<NewDirectories> {
         let backend = self.backend()?;
         if !backend.has_local() {
-            return Ok(());
+            return Ok(NewDirectories::default());
         }
 
         let path = std::path::Path::new(backend.get_local().get_path());

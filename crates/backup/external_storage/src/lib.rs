@@ -19,7 +19,7 @@ pub use cipher::{Cipher, IV_BYTES};
 pub use digest::{Sha256, sha256};
 pub use environment::Environment;
 pub use error::{Error, Result};
-pub use local::create_directory;
+pub use local::{NewDirectories, create_directory};
 pub use opener::Opener;
 pub use rate_limiter::RateLimiter;
 pub use retry::{Retry, is_unavailable};

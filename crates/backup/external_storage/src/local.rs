@@ -92,16 +92,37 @@ impl Local {
     }
 }
 
+/// The directories that one call of [`create_directory`] has created, the outermost first.
+#[derive(Debug, Default)]
+pub struct NewDirectories(Vec<PathBuf>);
+
+impl NewDirectories {
+    /// Removes those that are still empty.
+    pub fn remove(self) {
+        for directory in self.0.iter().rev() {
+            // Another job may have begun to use it.
+            if fs::remove_dir(directory).is_err() {
+                break;
+            }
+        }
+    }
+}
+
 /// Creates the directory of a storage, and its parents. Each new one gets the owner, the group and
 /// the access of the directory above it, but is private unless that one is shared on purpose.
-pub fn create_directory(path: &Path) -> Result<()> {
+pub fn create_directory(path: &Path) -> Result<NewDirectories> {
     let absolute = std::path::absolute(path).map_err(|error| failed(path, &error))?;
 
     let directories = Vec::from_iter(absolute.ancestors());
+    let mut created = Vec::new();
+
     for directory in directories.into_iter().rev() {
-        create_if_missing(directory).map_err(|error| failed(directory, &error))?;
+        if !directory.is_dir() {
+            create_if_missing(directory).map_err(|error| failed(directory, &error))?;
+            created.push(directory.to_owned());
+        }
     }
-    Ok(())
+    Ok(NewDirectories(created))
 }
 
 fn create_if_missing(directory: &Path) -> io::Result<()> {

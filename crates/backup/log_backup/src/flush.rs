@@ -25,6 +25,9 @@ use crate::task::Task;
 
 /// The task is paused after this many failures in a row.
 const ATTEMPTS_MAX: usize = 30;
+/// The same for a new log that the store may not access: `log start` is waiting, and no retry gives
+/// the permission. The second attempt is for a directory that another store is still sharing.
+const DENIED_START_ATTEMPTS_MAX: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn open_storage<E: KvEngine>(
@@ -51,6 +54,7 @@ pub(crate) async fn begin_chain<E: KvEngine>(
     chain: ChainId,
     global_checkpoint: TimeStamp,
 ) -> std::result::Result<(), String> {
+    let is_new_log = global_checkpoint.into_inner() == task.info.start_ts;
     let mut failures = 0;
 
     loop {
@@ -72,7 +76,12 @@ pub(crate) async fn begin_chain<E: KvEngine>(
                 metrics::FAILURES.inc();
                 failures += 1;
 
-                if is_final(&error) || failures == ATTEMPTS_MAX {
+                let attempts_max = if is_new_log && is_denied(&error) {
+                    DENIED_START_ATTEMPTS_MAX
+                } else {
+                    ATTEMPTS_MAX
+                };
+                if is_final(&error) || failures >= attempts_max {
                     return Err(error.to_string());
                 }
             }
@@ -87,6 +96,13 @@ fn final_error(reason: &str) -> Error {
 
 fn is_final(error: &Error) -> bool {
     matches!(error, Error::Storage(external_storage::Error::Invalid(_)))
+}
+
+fn is_denied(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Storage(external_storage::Error::PermissionDenied(_))
+    )
 }
 
 /// How far the log had got when a buffer was sealed.

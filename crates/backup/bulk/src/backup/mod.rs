@@ -32,6 +32,7 @@ use self::checkpoint::{CHECKPOINT, Checkpoint};
 use self::parts::CopiedParts;
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
+use crate::log::destination::require_outside_bases;
 use crate::manifest::{Manifest, Section};
 use crate::reservation::{Job, Reservation, in_use_by};
 use crate::session::Session;
@@ -103,9 +104,21 @@ impl<'a> Backup<'a> {
         to: &Location,
         options: &BackupOptions,
     ) -> Result<Backup<'a>> {
+        let session = Session::new(cluster);
+        require_outside_bases(&session.storages, to)?;
+
+        Backup::prepare_anywhere(session, to, options)
+    }
+
+    /// Like [`prepare`](Self::prepare), but also accepts the directory of a log's base.
+    pub(crate) fn prepare_anywhere(
+        session: Session<'a>,
+        to: &Location,
+        options: &BackupOptions,
+    ) -> Result<Backup<'a>> {
+        let cluster = session.cluster;
         cluster.check_has_key(to)?;
 
-        let session = Session::new(cluster);
         let keyspace = session.keyspace()?;
         let manifest = plan::manifest_for(&session, options, keyspace.as_ref())?;
 

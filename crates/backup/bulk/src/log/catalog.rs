@@ -16,6 +16,7 @@ use crate::archive::Archive;
 use crate::{Error, Result};
 
 const FORMAT: u32 = 2;
+pub(super) const BASE_DIRECTORY: &str = "base";
 const VERSION_DIRECTORY: &str = "catalog";
 const VERSION_SUFFIX: &str = ".json";
 
@@ -59,7 +60,7 @@ pub(crate) struct Base {
 
 impl Base {
     pub(crate) fn path_for(settled_at: u64) -> String {
-        format!("base/{settled_at}")
+        format!("{BASE_DIRECTORY}/{settled_at}")
     }
 
     pub(crate) fn follows(&self, flush: FlushId) -> bool {

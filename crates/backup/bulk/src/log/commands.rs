@@ -10,6 +10,7 @@ use pd_client::PdClient as _;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::catalog::{Base, Catalog};
+use super::destination;
 use super::schedule::Schedule;
 use super::stored::{LogSummary, StoredLog, show};
 use super::task::{LogTaskStatus, Task};
@@ -77,6 +78,24 @@ fn require_unused(archive: &Archive) -> Result<()> {
         return Err(in_use_by(archive, "an unfinished backup"));
     }
     Ok(())
+}
+
+/// Fails if a new log cannot run in `to`. After a refusal, the destination is as it was.
+fn check_new_log(session: &Session<'_>, to: &Location) -> Result<()> {
+    destination::require_outside_bases(&session.storages, to)?;
+
+    // This fails if a store cannot record a log.
+    let store_ids = session.flush_logs()?;
+
+    // A store resolves the symbolic links of a directory before it decides, so that must exist.
+    let new_directories = to.create_directory()?;
+    let archive = Archive::open(&session.storages, &to.absolute()?)?;
+
+    let allowed = destination::require_allowed(session, &store_ids, &archive);
+    if allowed.is_err() {
+        new_directories.remove();
+    }
+    allowed
 }
 
 /// Reserves the destination, and creates the task.
@@ -237,7 +256,7 @@ impl<'t> NewBase<'t> {
             ..BackupOptions::default()
         };
         let location = self.location.child(&self.base.path);
-        let backup = Backup::prepare(cluster, &location, &options)?.run()?;
+        let backup = Backup::prepare_anywhere(Session::new(cluster), &location, &options)?.run()?;
 
         let ended_at = session.position()?;
         task.wait_for_storage(&self.archive, ended_at)?;
@@ -271,8 +290,9 @@ impl Cluster {
     /// # Errors
     ///
     /// [`Error::Invalid`] if the cluster has another log backup, or the destination is in use.
-    /// [`Error::Storage`] if the stores cannot reach it. After any other error the log may be
-    /// running without a base, and the same call continues.
+    /// [`Error::Rejected`] if a store does not allow it, and [`Error::Storage`] if the stores
+    /// cannot reach it. After any other error the log may be running without a base, and the same
+    /// call continues.
     pub fn start_log(
         &self,
         to: &Location,
@@ -283,14 +303,14 @@ impl Cluster {
         let session = Session::new(self);
         let ranges = ranges_of(&session, options)?;
 
+        if Task::find(&session)?.is_none() {
+            check_new_log(&session, to)?;
+        }
+
         to.create_directory()?;
         let to = &to.absolute()?;
         let archive = Archive::open(&session.storages, to)?;
 
-        // This fails if a store cannot record a log.
-        if Task::find(&session)?.is_none() {
-            session.flush_logs()?;
-        }
         let (task, reservation) = session.exclusively(|| {
             let (task, reservation) = find_or_create(&session, &archive, &ranges)?;
             Schedule::update(&task, options)?;

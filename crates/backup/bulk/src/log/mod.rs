@@ -6,6 +6,7 @@
 mod base_pairs;
 pub(crate) mod catalog;
 mod commands;
+pub(crate) mod destination;
 mod flushes;
 pub(crate) mod fold;
 mod gaps;

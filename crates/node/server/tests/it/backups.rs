@@ -330,6 +330,50 @@ fn log_backup_of_a_range_needs_a_keyspace_under_api_v2() {
 }
 
 #[test]
+fn log_outside_the_allowed_storage_leaves_nothing_behind() {
+    let allowed = Destination::new();
+    let data_dir = tempfile::tempdir().unwrap();
+    let mut config = config(data_dir.path());
+    config.backup.allowed_storage = vec![allowed.0.path().display().to_string()];
+    let source = TestNode::of(Node::start(config).unwrap(), data_dir);
+
+    let elsewhere = Destination::new();
+    let location = Location::new(elsewhere.path_of("new/log").to_str().unwrap());
+    let result = source.cluster.start_log(&location, &LogOptions::default());
+
+    let refusal = result.unwrap_err().to_string();
+    assert!(refusal.contains("backup.allowed-storage"), "{refusal}");
+    assert_eq!(fs::read_dir(elsewhere.0.path()).unwrap().count(), 0);
+    assert_eq!(source.cluster.log_task(), Ok(None));
+
+    source.stop();
+}
+
+#[test]
+fn no_job_gets_a_destination_among_the_bases_of_a_log() {
+    let source = TestNode::with_one_key();
+    let cluster = &source.cluster;
+
+    let log = Destination::new();
+    fs::write(log.path_of("log.json"), "{}").unwrap();
+    let location = Location::new(log.path_of("base/7").to_str().unwrap());
+
+    let backup = Backup::prepare(cluster, &location, &BackupOptions::default()).err();
+    std::assert_matches!(backup, Some(Error::Invalid(_)));
+
+    let inner_log = cluster.start_log(&location, &LogOptions::default());
+    std::assert_matches!(inner_log, Err(Error::Invalid(_)));
+    assert!(!log.path_of("base").exists());
+
+    // Without a log above it, the name means nothing.
+    fs::remove_file(log.path_of("log.json")).unwrap();
+    let backup = Backup::prepare(cluster, &location, &BackupOptions::default()).unwrap();
+    backup.run().unwrap();
+
+    source.stop();
+}
+
+#[test]
 fn backup_succeeds_although_it_cannot_delete_its_checkpoint() {
     let source = TestNode::with_one_key();
     let destination = Destination::new();

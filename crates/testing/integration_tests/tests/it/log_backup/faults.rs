@@ -13,15 +13,42 @@ use crate::change_feed::{commit, request_header};
 use crate::failures::eventually;
 use crate::operations::backup_storage::SECRET_FILE;
 
-pub(super) async fn start_on(storage: &ObjectServer, config: &str) -> Source {
+/// Starts a server whose destination is in `storage`.
+async fn source_on(storage: &ObjectServer, config: &str) -> Source {
     let mut source = Source::start(config).await;
     let endpoint = storage.endpoint();
     source.destination = format!(
         "s3://bucket/log?endpoint={endpoint}&access-key=user&secret-access-key-file={SECRET_FILE}"
     );
+    source
+}
+
+pub(super) async fn start_on(storage: &ObjectServer, config: &str) -> Source {
+    let source = source_on(storage, config).await;
 
     source.run("log start DEST");
     source
+}
+
+#[tokio::test]
+async fn start_gives_up_soon_if_the_store_may_not_write() {
+    let storage = ObjectServer::start();
+    let source = source_on(&storage, "").await;
+
+    // Only a store writes the start of a chain.
+    let (denial_sender, denials) = mpsc::channel();
+    storage.set_fault(move |request| {
+        if request.method != "PUT" || !request.path.ends_with(".start") {
+            return None;
+        }
+
+        denial_sender.send(()).unwrap();
+        Some(Response::error(403, "AccessDenied"))
+    });
+
+    let error = source.fail("log start DEST");
+    assert!(error.contains("PermissionDenied"), "{error}");
+    assert_eq!(denials.try_iter().count(), 2);
 }
 
 #[tokio::test]
