@@ -14,7 +14,7 @@ pub use local::{
     REGION_META_MIN_KEY, SHORT_VOTE_GUARD_KEY, STORE_IDENT_KEY, TRUSTED_PEER_ID_MIN_KEY,
     apply_state_key, decode_raft_log_key, decode_region_meta_key, decode_region_raft_key,
     raft_log_key, raft_state_key, region_meta_prefix, region_raft_prefix, region_state_key,
-    restored_version_key, snapshot_raft_state_key,
+    restored_version_key, snapshot_raft_state_key, term_history_key,
 };
 
 const _: () = assert!(

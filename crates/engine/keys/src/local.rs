@@ -43,6 +43,7 @@ const RAFT_STATE_SUFFIX: u8 = 0x02;
 const APPLY_STATE_SUFFIX: u8 = 0x03;
 const SNAPSHOT_RAFT_STATE_SUFFIX: u8 = 0x04;
 const RESTORED_VERSION_SUFFIX: u8 = 0x10;
+const TERM_HISTORY_SUFFIX: u8 = 0x11;
 const REGION_STATE_SUFFIX: u8 = 0x01;
 
 const NUMBER_LEN: usize = size_of::<u64>();
@@ -115,6 +116,13 @@ pub fn snapshot_raft_state_key(region_id: u64) -> [u8; ITEM_KEY_LEN] {
 #[must_use]
 pub fn restored_version_key(region_id: u64) -> [u8; ITEM_KEY_LEN] {
     item(REGION_RAFT_PREFIX, region_id, RESTORED_VERSION_SUFFIX)
+}
+
+/// Returns the key of a region's latest changes of term: pairs of an index and a term, each a
+/// big-endian `u64`. TiKV has no such key.
+#[must_use]
+pub fn term_history_key(region_id: u64) -> [u8; ITEM_KEY_LEN] {
+    item(REGION_RAFT_PREFIX, region_id, TERM_HISTORY_SUFFIX)
 }
 
 /// Returns the key of a region's `RegionLocalState`.

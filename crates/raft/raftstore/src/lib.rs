@@ -23,6 +23,7 @@ mod staged;
 pub mod states;
 mod store;
 mod tasks;
+mod term_history;
 mod unapplied_puts;
 
 pub use applied_index::SharedAppliedIndex;

@@ -88,8 +88,10 @@ pub(crate) fn delete_region(batch: &mut impl WriteBatch, region_id: u64) {
     delete_apply_state(batch, region_id);
 }
 
+/// Adds the deletion of the apply state and the term history to `batch`.
 pub(crate) fn delete_apply_state(batch: &mut impl WriteBatch, region_id: u64) {
     batch.delete(Cf::Raft, &keys::apply_state_key(region_id));
+    batch.delete(Cf::Raft, &keys::term_history_key(region_id));
 }
 
 /// Returns the region state, if this store has or had a peer of the region.

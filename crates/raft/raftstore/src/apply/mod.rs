@@ -41,6 +41,7 @@ pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
 use crate::log::Position;
+use crate::term_history::TermHistory;
 use crate::{AppliedCommand, Result, SstId, StoreMeta, states};
 
 /// Flags in the header of a command.
@@ -262,6 +263,7 @@ impl Apply {
         }
         let mut entries = std::mem::take(&mut committed.entries).into_iter();
         let first = self.progress.get_applied_index() + 1;
+        let mut term_changes = Vec::new();
         // A removed peer applies no further entries.
         while !self.is_removed()
             && let Some(entry) = entries.next()
@@ -271,7 +273,13 @@ impl Apply {
                 committed.entries.extend(entries);
                 break;
             }
+
+            let previous = self.applied();
             let done = self.apply(&entry, engine, batch)?;
+            if done.at.term != previous.term {
+                term_changes.extend([previous, done.at]);
+            }
+
             match &done.outcome {
                 outcome if outcome.is_pending() => {
                     committed.entries.push(entry);
@@ -284,6 +292,15 @@ impl Apply {
             }
             applied.push(done);
         }
+
+        if !term_changes.is_empty() {
+            let region_id = self.region().get_id();
+
+            let mut history = TermHistory::load(engine, region_id);
+            history.append(&term_changes);
+            history.save(batch, region_id);
+        }
+
         self.save(batch)?;
         Ok(applied)
     }

@@ -174,7 +174,7 @@ impl<L: RaftLog> RegionLog<L> {
         self.truncated = to;
         let terms = self.terms.get_mut();
         terms.record(to);
-        terms.trim_before(to.index);
+        terms.forget_before(to.index);
     }
 
     /// Resets the log to start after a restored snapshot.
@@ -196,12 +196,6 @@ impl<L: RaftLog> RegionLog<L> {
 
     pub(crate) fn truncated(&self) -> Position {
         self.truncated
-    }
-
-    /// Returns the last compacted entry at or below `index` whose term is still known.
-    pub(crate) fn last_compacted_up_to(&self, index: u64) -> Option<Position> {
-        let terms = self.terms.borrow();
-        terms.last_up_to(index.min(self.truncated.index))
     }
 
     /// Returns the first index that the log engine may lack.

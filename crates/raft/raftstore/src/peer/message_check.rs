@@ -10,7 +10,8 @@ use raft::{Raft, StateRole, Storage};
 use super::wire::ReadContext;
 use super::{Facts, is_from_leader};
 use crate::log::Position;
-use crate::old_copy::LOST_WRITES;
+use crate::snapshot;
+use crate::term_history::TermHistory;
 
 /// No real cluster reaches a higher term.
 const MAX_TERM: u64 = 1 << 56;
@@ -20,8 +21,8 @@ const MAX_TERM: u64 = 1 << 56;
 pub(super) enum Problem {
     /// This peer has lost entries that it acknowledged. Holds a description.
     LostEntries(String),
-    /// The leader lacks an entry that this peer has committed. Holds a description.
-    LostWrites(String),
+    /// The leader lacks an entry that this peer has committed. Holds its index.
+    LostWrites(u64),
     /// The message is unusable, and has been logged if that is unexpected.
     Dropped,
 }
@@ -40,11 +41,13 @@ pub(super) fn check<S: Storage>(
             return Err(Problem::LostEntries(what));
         }
         if let Some(index) = committed_conflict(raft, message) {
-            return Err(Problem::LostWrites(format!(
-                "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; \
-                 another store may have been restored from an old copy"
-            )));
+            return Err(Problem::LostWrites(index));
         }
+    }
+
+    // raft-rs also restores the snapshot of a leader that has joined while this peer was away.
+    if is_current && let Some(index) = snapshot_conflict(facts, raft, message) {
+        return Err(Problem::LostWrites(index));
     }
 
     let Err(error) = check_content(raft, message, received_snapshot) else {
@@ -84,9 +87,7 @@ fn lost_entries<S: Storage>(raft: &Raft<S>, message: &Message) -> Option<String>
 /// Returns an index at which the log of a new leader differs from what this peer has committed.
 /// Raft rules that out, unless a voter has lost its state.
 fn committed_conflict<S: Storage>(raft: &Raft<S>, message: &Message) -> Option<u64> {
-    // A snapshot names a compacted entry in place of the previous one, or has term 0 there.
-    let kind = message.get_msg_type();
-    if !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot) {
+    if message.get_msg_type() != MessageType::MsgAppend {
         return None;
     }
 
@@ -111,6 +112,31 @@ fn committed_conflict<S: Storage>(raft: &Raft<S>, message: &Message) -> Option<u
             None => entry.term > commit_term,
         })?;
     Some(conflict.index)
+}
+
+/// Returns the commit index, if `message` is a snapshot whose history lacks the entry there.
+fn snapshot_conflict<S: Storage>(
+    facts: &Facts<'_>,
+    raft: &Raft<S>,
+    message: &Message,
+) -> Option<u64> {
+    if message.get_msg_type() != MessageType::MsgSnapshot {
+        return None;
+    }
+
+    let data = snapshot::describe(facts.region_id(), message.get_snapshot()).ok()?;
+    history_conflict(raft, &TermHistory::of(&data))
+}
+
+/// Returns the commit index, if `history` lacks the entry there.
+pub(super) fn history_conflict<S: Storage>(raft: &Raft<S>, history: &TermHistory) -> Option<u64> {
+    let index = raft.raft_log.committed;
+
+    // An uninitialized peer has term 0 there.
+    let term = raft.raft_log.term(index).ok().filter(|term| *term != 0)?;
+
+    let committed = Position { index, term };
+    history.conflicts_with(committed).then_some(index)
 }
 
 fn check_content<S: Storage>(
@@ -241,7 +267,6 @@ mod tests {
         append.log_term = TERM;
         append.entries.push(entry(2, TERM + 1));
 
-        let problem = check_from(3, &append);
-        assert!(matches!(problem, Err(Problem::LostWrites(what)) if what.contains("entry 2")));
+        assert_eq!(check_from(3, &append), Err(Problem::LostWrites(2)));
     }
 }

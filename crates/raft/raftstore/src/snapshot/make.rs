@@ -14,6 +14,7 @@ use kvproto_messages::raft_serverpb::{RaftSnapshotData, SnapshotCFFile};
 use super::VERSION;
 use super::files::{self, OwnedDir, SnapshotFiles};
 use crate::log::Position;
+use crate::term_history::TermHistory;
 use crate::{Result, members, states};
 
 /// Maximum bytes of keys and values in one file.
@@ -98,6 +99,9 @@ impl<E: KvEngine> MakeSnapshot<E> {
                 }
             }
         }
+
+        let history = TermHistory::for_sending(&self.view, self.region.get_id(), self.applied);
+        history.attach(&mut data);
 
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();

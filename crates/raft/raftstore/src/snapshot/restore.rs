@@ -31,6 +31,7 @@ use kvproto_messages::raft_serverpb::{
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
 
 use super::files::{self, SnapshotFiles};
+use crate::term_history::TermHistory;
 use crate::{Error, Result, states};
 
 /// The file, next to the data files, that holds the snapshot's metadata.
@@ -108,7 +109,14 @@ impl Restore {
 
         let regions = self.before.iter().chain([state.get_region()]);
         let ranges: Vec<_> = regions.map(super::data_range).collect();
-        let _latch = engine.range_latches().latch(&ranges);
+        let latches = engine.range_latches();
+        let _latch = latches.latch(&ranges);
+
+        let restored_range = super::data_range(state.get_region());
+        let _put = latches
+            .put_watches()
+            .begin_put(|watched| engine_traits::overlap(watched, &restored_range));
+
         if !has_begun {
             self.begin(engine, &state)?;
         }
@@ -142,6 +150,7 @@ impl Restore {
         states::put_region_state(&mut changes, state)?;
         states::put_apply_state(&mut changes, region_id, &self.progress)?;
         states::put_restored_version(&mut changes, state.get_region());
+        TermHistory::of(&self.data).save(&mut changes, region_id);
         let copy = states::to_bytes(region_id, &self.raft_state)?;
         changes.put(Cf::Raft, &keys::snapshot_raft_state_key(region_id), &copy);
         Ok(engine.write(changes, &WriteOptions::SYNCED)?)

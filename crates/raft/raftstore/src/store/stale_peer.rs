@@ -4,6 +4,9 @@
 //! including removed ones, have a newer epoch. They respond with a tombstone message, or with the
 //! current peers, which the stale peer can ask next. All their stores may be gone, so it asks PD
 //! too.
+//!
+//! A member adds its term history to a tombstone message, so that the stale peer keeps its data if
+//! the region has lost writes that it has.
 
 use engine_traits::KvEngine;
 use kvproto_messages::metapb::{self, Region};
@@ -12,7 +15,9 @@ use raft_log_engine::RaftLog;
 
 use super::merge::merge_notice;
 use crate::epoch::is_older;
+use crate::log::Position;
 use crate::peer::{Peer, extra_message};
+use crate::term_history::TermHistory;
 use crate::{Result, members, states};
 
 /// What the epoch of a message says about its receiver and its sender.
@@ -73,7 +78,14 @@ pub(super) fn respond_to_check(
 ) -> Result<Option<RaftMessage>> {
     if let Some(peer) = peer {
         let region = peer.is_initialized().then(|| peer.region());
-        return Ok(region.and_then(|region| stale_peer_response(check, region)));
+        let mut response = region.and_then(|region| stale_peer_response(check, region));
+
+        if let Some(response) = &mut response
+            && response.get_is_tombstone()
+        {
+            attach_history(response, peer, engine);
+        }
+        return Ok(response);
     }
 
     let state = states::region_state(engine, check.get_region_id())?;
@@ -83,6 +95,23 @@ pub(super) fn respond_to_check(
 
     let notice = merge_notice(check, &tombstone);
     Ok(notice.or_else(|| stale_peer_response(check, tombstone.get_region())))
+}
+
+/// Adds the term history of `peer` to the tombstone message that it sends.
+pub(super) fn attach_history(
+    notice: &mut RaftMessage,
+    peer: &Peer<impl RaftLog>,
+    engine: &impl KvEngine,
+) {
+    // A fenced peer applies entries that no quorum has committed.
+    if peer.is_fenced() {
+        return;
+    }
+
+    let (index, term) = peer.applied();
+    let applied = Position { index, term };
+
+    TermHistory::for_sending(engine, peer.region().get_id(), applied).attach(notice);
 }
 
 /// Builds the response to a peer with a stale epoch: a tombstone message, or the current peers.

@@ -178,15 +178,20 @@ fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them(steps: Vec<Rec
     assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
 }
 
-#[test]
-fn snapshot_does_not_replace_writes_that_the_leader_lacks() {
+/// Lets stores 2 and 3 continue without the writes of store 1, which stays down. Returns the store
+/// of their leader.
+fn lose_writes_of_store_1() -> (Cluster, u64) {
     let mut cluster = cluster_with_an_old_copy();
     cluster.start(2);
     cluster.start(3);
     cluster.live(60);
-    let leader = cluster.leader(1).unwrap();
 
-    // The leader compacts the entries that conflict with those of store 1.
+    let leader = cluster.leader(1).unwrap();
+    (cluster, leader)
+}
+
+/// Makes the leader compact the entries that conflict with those of store 1.
+fn compact_conflicting_entries(cluster: &mut Cluster, leader: u64) {
     for _ in 0..20 {
         cluster.put(leader, 1, "other", "value");
         cluster.live(1);
@@ -198,11 +203,52 @@ fn snapshot_does_not_replace_writes_that_the_leader_lacks() {
         cluster.store(leader).remove_compacted().unwrap();
     }
     assert!(cluster.store(leader).log_entries() < 10);
+}
+
+fn assert_store_1_keeps_its_writes(cluster: &Cluster) {
+    let marked = old_copy::regions_with_lost_writes(&cluster.nodes[&1].engine);
+    assert_eq!(marked.unwrap(), [1]);
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
+}
+
+#[test]
+fn snapshot_does_not_replace_writes_that_the_leader_lacks() {
+    let (mut cluster, leader) = lose_writes_of_store_1();
+    compact_conflicting_entries(&mut cluster, leader);
 
     cluster.start(1);
     cluster.live(20);
 
-    let marked = old_copy::regions_with_lost_writes(&cluster.nodes[&1].engine);
-    assert_eq!(marked.unwrap(), [1]);
-    assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
+    assert_store_1_keeps_its_writes(&cluster);
+}
+
+#[test]
+fn snapshot_of_a_restarted_leader_does_not_replace_writes_that_it_lacks() {
+    let (mut cluster, leader) = lose_writes_of_store_1();
+    compact_conflicting_entries(&mut cluster, leader);
+
+    for store_id in [2, 3] {
+        engine_traits::KvEngine::sync_wal(&cluster.nodes[&store_id].engine).unwrap();
+        cluster.crash(store_id, None);
+        cluster.start(store_id);
+    }
+    cluster.live(60);
+
+    cluster.start(1);
+    cluster.live(20);
+
+    assert_store_1_keeps_its_writes(&cluster);
+}
+
+#[test]
+fn replica_that_was_removed_meanwhile_keeps_writes_that_the_leader_lacks() {
+    let (mut cluster, leader) = lose_writes_of_store_1();
+    cluster.administer(leader, 1, remove_peer(11, 1));
+    cluster.live(5);
+
+    // The replica campaigns, and the members respond with tombstone messages.
+    cluster.start(1);
+    cluster.live(60);
+
+    assert_store_1_keeps_its_writes(&cluster);
 }

@@ -27,20 +27,6 @@ impl<L: RaftLog> RaftGroup<L> {
         self.node.store()
     }
 
-    /// Names a compacted entry in a `MsgSnapshot`, as a `MsgAppend` names its previous entry. It is
-    /// the last known one that the follower reports as committed, so the follower can compare it
-    /// with its own log before it gives that up. raft-rs ignores these fields of a snapshot.
-    pub(in crate::peer) fn name_compacted_entry(&self, message: &mut Message) {
-        let Some(progress) = self.node.raft.prs().get(message.to) else {
-            return;
-        };
-
-        if let Some(entry) = self.log().last_compacted_up_to(progress.committed_index) {
-            message.index = entry.index;
-            message.log_term = entry.term;
-        }
-    }
-
     /// Appends a command, which raft-rs sends at once to all followers except the `paused` ones.
     /// Fails with the reason why the command was dropped.
     pub(in crate::peer) fn propose(

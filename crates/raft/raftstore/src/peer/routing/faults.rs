@@ -6,13 +6,15 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use crate::command::Rejection;
+use crate::old_copy::LOST_WRITES;
 use crate::output::Output;
 use crate::peer::consistency::Check;
 use crate::peer::corrupt_data::Response;
 use crate::peer::group::CommitBroadcast;
 use crate::peer::recovery::{self, Condition};
 use crate::peer::wire::commands;
-use crate::peer::{ConsistencyReply, Notice, Peer, ReplicaReport};
+use crate::peer::{ConsistencyReply, Notice, Peer, ReplicaReport, message_check};
+use crate::term_history::TermHistory;
 
 /// Consistency checks.
 impl<L: RaftLog> Peer<L> {
@@ -145,6 +147,25 @@ impl<L: RaftLog> Peer<L> {
             self.outbox = Default::default();
             self.incoming_snapshot = Default::default();
         }
+    }
+
+    /// Returns the commit index, if the `history` of another replica lacks the entry there.
+    pub(crate) fn commit_missing_from(&self, history: &TermHistory) -> Option<u64> {
+        // The commit index of a stopped peer proves nothing: a fenced one commits without a quorum.
+        if self.is_stopped() {
+            return None;
+        }
+
+        message_check::history_conflict(self.group.raft(), history)
+    }
+
+    /// Stops the peer and keeps its data, because the leader lacks its committed entry `index`.
+    pub(crate) fn quarantine_for_lost_writes(&mut self, index: u64) {
+        self.quarantine(format!(
+            "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; \
+             another store may have been restored from an old copy"
+        ));
+        self.quarantine.set_lost_writes();
     }
 
     /// Returns whether the peer has found since its start that the leader lacks committed entries.

@@ -33,10 +33,7 @@ impl<L: RaftLog> Peer<L> {
             Ok(()) => {}
             Err(Problem::Dropped) => return,
             Err(Problem::LostEntries(what)) => return self.quarantine(what),
-            Err(Problem::LostWrites(what)) => {
-                self.quarantine(what);
-                return self.quarantine.set_lost_writes();
-            }
+            Err(Problem::LostWrites(index)) => return self.quarantine_for_lost_writes(index),
         }
 
         self.membership.cache_unless_member(&facts, &from);
@@ -186,13 +183,12 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn wrap_all(&mut self, messages: Vec<Message>) -> Vec<RaftMessage> {
         let mut wrapped = Vec::with_capacity(messages.len());
 
-        for mut message in messages {
+        for message in messages {
             let facts = self.group.facts();
             match message.get_msg_type() {
                 // From now on the transferee may become leader at any time.
                 MessageType::MsgTimeoutNow => self.lease.end(),
                 MessageType::MsgAppend => self.flow.charge_new_entries(&facts, &message),
-                MessageType::MsgSnapshot => self.group.name_compacted_entry(&mut message),
                 _ => {}
             }
 

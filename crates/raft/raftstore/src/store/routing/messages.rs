@@ -17,6 +17,7 @@ use crate::store::append_limits::Shortage;
 use crate::store::merge::Need;
 use crate::store::stale_peer::{self, Staleness};
 use crate::store::unknown_region::{self, Reaction};
+use crate::term_history::TermHistory;
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Handles a message from another store.
@@ -106,9 +107,20 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                     peer.step(message);
                 }
             }
-            Staleness::Receiver => self.removals.mark_stale(region_id),
+            Staleness::Receiver => {
+                let history = TermHistory::of(&message);
+
+                if let Some(index) = peer.commit_missing_from(&history)
+                    && let Some(peer) = self.peers.wake(region_id)
+                {
+                    peer.quarantine_for_lost_writes(index);
+                } else {
+                    self.removals.mark_stale(region_id);
+                }
+            }
             Staleness::Sender => {
-                let notice = stale_peer::tombstone_message(&message, peer.region());
+                let mut notice = stale_peer::tombstone_message(&message, peer.region());
+                stale_peer::attach_history(&mut notice, peer, &self.engine);
                 self.output.messages.push(notice);
             }
             Staleness::Message => {}
