@@ -20,6 +20,9 @@ pub struct StoreWarnings {
     pub certificate_expires_at: Option<u64>,
     /// The regions whose leader lacks entries that this store has committed.
     pub regions_with_lost_writes: Vec<u64>,
+    /// Whether the store's server keeps committed changes of PD that the PD leader lacks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_lost_pd_writes: bool,
     /// The regions whose replica on this store makes no progress.
     pub stuck_replicas: BTreeSet<u64>,
     /// The sources of the merges that stay prepared, each with its target.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_control::Floors;
@@ -94,6 +94,8 @@ pub struct ClusterFile {
     saved: Mutex<Contents>,
     /// The time of the last gap for which the file was written.
     last_gap_ms: AtomicU64,
+    /// Not in the file: the embedded PD sets it at each start.
+    keeps_lost_pd_writes: AtomicBool,
     /// They have a file of their own, because they are more than a hint.
     pub generations: Arc<Generations>,
 }
@@ -107,6 +109,7 @@ impl ClusterFile {
             current: Mutex::default(),
             saved: Mutex::default(),
             last_gap_ms: AtomicU64::new(0),
+            keeps_lost_pd_writes: AtomicBool::new(false),
             generations: Arc::new(Generations::new(dir)),
         }
     }
@@ -129,6 +132,11 @@ impl ClusterFile {
     /// Records the ids of the store in memory.
     pub fn set_identity(&self, cluster_id: u64, store_id: u64) {
         *self.identity.lock() = Some((cluster_id, store_id));
+    }
+
+    /// Returns whether the embedded PD keeps committed changes that the PD leader lacks.
+    pub fn keeps_lost_pd_writes(&self) -> bool {
+        self.keeps_lost_pd_writes.load(Ordering::Relaxed)
     }
 
     /// Raises the floors in memory; none falls.
@@ -249,6 +257,10 @@ impl pd_group::Host for ClusterFile {
     fn is_old_copy(&self) -> bool {
         self.identity()
             .is_some_and(|(_, store_id)| self.generations.is_old_copy(store_id))
+    }
+
+    fn set_keeps_lost_pd_writes(&self, is_kept: bool) {
+        self.keeps_lost_pd_writes.store(is_kept, Ordering::Relaxed);
     }
 
     fn pd_urls(&self) -> Vec<String> {

@@ -371,6 +371,10 @@ impl<E: KvEngine> Heartbeats<E> {
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),
+            keeps_lost_pd_writes: self
+                .cluster_file
+                .as_deref()
+                .is_some_and(ClusterFile::keeps_lost_pd_writes),
             stuck_replicas: stalls.stuck_replicas,
             prepared_merges: stalls.prepared_merges,
             link_fallbacks: raft_transport::fallbacks(),

@@ -99,7 +99,8 @@ pub(crate) fn convert(engine: &impl KvEngine, me: &kvproto::pdpb::Member) -> Res
     Ok(identity)
 }
 
-/// Empties the engine of a server that is not a member, or not any more.
+/// Empties the engine of a server that is not a member, or not any more. Only metadata that was
+/// [set aside](crate::lost_writes) stays.
 pub(crate) fn wipe(engine: &impl KvEngine) -> Result<()> {
     let mut batch = engine.write_batch();
     for cf in [Cf::Default, Cf::Raft] {

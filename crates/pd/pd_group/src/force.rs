@@ -3,7 +3,8 @@
 //! A member's metadata is copied to the standalone key space, and its whole Raft log is applied to
 //! the copy: any entry may have been acknowledged. One synced write then makes the copy valid,
 //! marks all former members as removed, and raises the ids and the TSO (`pd_core::recovery`). Until
-//! then the member is unchanged.
+//! then the member is unchanged. A former member continues with the metadata that it has
+//! [set aside](crate::lost_writes).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,7 +25,7 @@ use runtime::Runtime;
 
 use crate::metadata::REGION;
 use crate::records::{self, OUTER};
-use crate::{directory, from_raft_error, member_dir};
+use crate::{directory, from_raft_error, lost_writes, member_dir};
 
 /// Returns whether the engine has a member's complete copy of the metadata.
 pub(crate) fn has_replica(engine: &impl KvEngine) -> Result<bool> {
@@ -56,15 +57,20 @@ pub(crate) fn new_cluster(
 ) -> Result<()> {
     let standalone = EngineMetaStore::new(engine.clone());
 
-    let has_metadata = has_replica(engine)?;
+    let is_member = has_replica(engine)?;
+    let keeps_lost_writes = lost_writes::is_kept(engine)?;
+    let has_metadata = is_member || keeps_lost_writes;
 
     // A bootstrapped standalone copy is the metadata that an earlier request has just recovered.
     let is_metadata_lost = !has_metadata && !pd_core::recovery::is_bootstrapped(&standalone)?;
 
-    if has_metadata {
+    if is_member {
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
-        apply_log(engine, dir, data_files)?;
+        apply_log(engine, dir, data_files, b"")?;
+    } else if keeps_lost_writes {
+        directory::remove_standalone_copy(engine)?;
+        directory::copy(engine, lost_writes::KEPT, b"")?;
     } else if is_metadata_lost {
         directory::wipe(engine)?;
     }
@@ -97,6 +103,9 @@ pub(crate) fn new_cluster(
         &[OUTER, PREFIX_END].concat(),
     );
     batch.delete_range(Cf::Raft, &[0], &[u8::MAX]);
+    if keeps_lost_writes {
+        lost_writes::delete_copy(&mut batch);
+    }
     engine.write(batch, &WriteOptions::SYNCED)?;
     tracing::warn!(
         cluster_id,
@@ -106,8 +115,13 @@ pub(crate) fn new_cluster(
     member_dir::clear(dir)
 }
 
-/// Applies the entries after the applied index to the standalone copy.
-fn apply_log(engine: &impl KvEngine, dir: &Path, data_files: &DataFiles) -> Result<()> {
+/// Applies the entries after the applied index to the copy of the metadata behind `prefix`.
+pub(crate) fn apply_log(
+    engine: &impl KvEngine,
+    dir: &Path,
+    data_files: &DataFiles,
+    prefix: &[u8],
+) -> Result<()> {
     let failed = |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft log: {error}"));
     let config = raft_log_engine::Config {
         dir: dir.join(member_dir::LOG),
@@ -128,10 +142,16 @@ fn apply_log(engine: &impl KvEngine, dir: &Path, data_files: &DataFiles) -> Resu
             RaftCmdRequest::parse_from_bytes(&entry.data).map_err(|error| failed(&error))?;
         let mut batch = engine.write_batch();
         for request in command.get_requests() {
-            let put = request.get_put();
             match request.get_cmd_type() {
-                CmdType::Put => batch.put(Cf::Default, put.get_key(), put.get_value()),
-                CmdType::Delete => batch.delete(Cf::Default, request.get_delete().get_key()),
+                CmdType::Put => {
+                    let put = request.get_put();
+                    let key = [prefix, put.get_key()].concat();
+                    batch.put(Cf::Default, &key, put.get_value());
+                }
+                CmdType::Delete => {
+                    let key = [prefix, request.get_delete().get_key()].concat();
+                    batch.delete(Cf::Default, &key);
+                }
                 other => {
                     return Err(failed(&format!(
                         "entry {index} has a request of type {other:?}"

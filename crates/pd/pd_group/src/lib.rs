@@ -14,6 +14,7 @@ mod founding;
 mod hello;
 mod leader;
 mod local_api;
+mod lost_writes;
 mod member;
 mod member_dir;
 mod members;
@@ -38,6 +39,7 @@ pub use member::{ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start,
 pub use member_dir::{check_metadata_exists, verify_member_log};
 pub use server::{Host, MEMBERS, MEMBERS_MAX, Options, Server};
 pub use settings::OnlineSettings;
+pub use watchdog::LeaderTerm;
 
 /// Converts a raftstore error to a PD error.
 fn from_raft_error(error: raftstore::Error) -> pd::Error {

@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use crate::hello::{self, Hello};
 use crate::roster::Roster;
 use crate::running::{Force, Interruption};
-use crate::{fence, force, records, transfer_api};
+use crate::{fence, force, lost_writes, records, transfer_api};
 
 pub(crate) fn hello_service<E: KvEngine>(roster: &Arc<Roster<E>>) -> grpcio::Service {
     // gRPC may keep a handler after its server has ended, and the roster keeps the engine open.
@@ -76,10 +76,14 @@ pub(crate) fn respond(result: Result<Value>) -> Response {
 
 /// Returns the server's copy of the metadata, which is empty if it has none.
 pub(crate) fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
-    Ok(match force::has_replica(engine)? {
-        true => records::store(engine),
-        false => EngineMetaStore::new(engine.clone()),
-    })
+    let store = if force::has_replica(engine)? {
+        records::store(engine)
+    } else if lost_writes::is_kept(engine)? {
+        EngineMetaStore::with_prefix(engine.clone(), lost_writes::KEPT)
+    } else {
+        EngineMetaStore::new(engine.clone())
+    };
+    Ok(store)
 }
 
 async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {

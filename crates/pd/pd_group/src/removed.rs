@@ -9,6 +9,8 @@ pub(crate) const REMOVED: &str =
 pub(crate) enum Rejection {
     /// It was a member, and its id is never accepted again.
     Removed,
+    /// It has committed entries that the leader lacks.
+    LostWrites,
     /// It may not join, or its metadata is damaged, for this reason.
     Other(String),
 }
@@ -27,6 +29,7 @@ impl std::fmt::Display for Rejection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Rejection::Removed => REMOVED,
+            Rejection::LostWrites => "the PD leader lacks its committed entries",
             Rejection::Other(reason) => reason,
         })
     }

@@ -119,6 +119,10 @@ pub trait Host: Send + Sync {
 
     /// Returns whether a recorded generation shows that the starting server has an old copy.
     fn is_old_copy(&self) -> bool;
+
+    /// Records whether the server keeps changes that its former member has committed, and that the
+    /// PD leader lacks. The store reports that to PD.
+    fn set_keeps_lost_pd_writes(&self, is_kept: bool);
 }
 
 /// A PD server. It runs standalone until another server joins, and as a member of a Raft group from

@@ -13,7 +13,6 @@ use raft_transport::{
     Carrier, ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
 use raftkv::Inbox;
-use raftstore::old_copy;
 use runtime::{Shutdown, shutdown_pair};
 use security::Gate;
 
@@ -22,11 +21,12 @@ use super::{Exit, Running};
 use crate::announcement::Announcement;
 use crate::directory::{self, Identity};
 use crate::leader::Leader;
-use crate::member::{self, ELECTION_TIMEOUT, Member, Quarantine, QuarantineHandler, Start};
+use crate::member::{self, ELECTION_TIMEOUT, Member, QuarantineHandler, Start};
 use crate::removed::Rejection;
 use crate::roster::{Damage, ReachabilityTracker, Responses, Roster};
 use crate::transport::NetworkTransport;
-use crate::{from_raft_error, local_api, member_dir, registration};
+use crate::watchdog::LeaderTerm;
+use crate::{from_raft_error, local_api, lost_writes, member_dir, registration};
 
 /// Limit on the bytes of queued messages from other members.
 const INBOX_BYTES_MAX: usize = 64 << 20;
@@ -49,6 +49,9 @@ impl<E: KvEngine> Running<E> {
         directory::remove_standalone_copy(&engine)?;
         if member::was_removed(&engine).map_err(from_raft_error)? {
             return Ok(Exit::Rejected(Rejection::Removed));
+        }
+        if self.local.is_embedded() && lost_writes::is_marked(&engine)? {
+            return Ok(Exit::Rejected(Rejection::LostWrites));
         }
         self.open_for_members()?;
         self.open_for_clients()?;
@@ -111,7 +114,8 @@ impl<E: KvEngine> Running<E> {
     }
 
     /// Greets the others. Returns the reason why this member must leave the group, if there is one.
-    /// An embedded server then discards its metadata, and joins as a new member.
+    /// Unless the leader has lost its writes, an embedded server then discards its metadata, and
+    /// joins as a new member.
     async fn greet_and_check(&self, roster: &Roster<E>) -> Option<Rejection> {
         let responses = roster.greet(&self.local.seeds()).await;
         if self.is_removed(roster, &responses) {
@@ -130,13 +134,8 @@ impl<E: KvEngine> Running<E> {
 
         let reason = match roster.damage.get()? {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
-            // Nothing can read the metadata of a quarantined member. Stopping for its sake would
-            // keep the store from reporting the lost writes of its regions.
-            Damage::Corrupt(quarantine) if another_leads && self.has_lost_writes(quarantine) => {
-                tracing::error!(
-                    "data loss: PD lacks changes that this member has committed; check PD's settings and keyspaces"
-                );
-                Some("the PD leader lacks its committed entries".to_owned())
+            Damage::Corrupt(quarantine) if quarantine.has_lost_writes => {
+                return Some(Rejection::LostWrites);
             }
             Damage::Corrupt(quarantine) if another_leads => Some(quarantine.reason.clone()),
             Damage::Corrupt(quarantine) => {
@@ -146,13 +145,6 @@ impl<E: KvEngine> Running<E> {
             }
         };
         reason.map(Rejection::Other)
-    }
-
-    /// Returns whether this member has committed metadata that the leader lacks. The quarantine
-    /// says so in the run that finds it, and a mark in the engine after a restart.
-    fn has_lost_writes(&self, quarantine: &Quarantine) -> bool {
-        let marked = old_copy::regions_with_lost_writes(&self.options.engine);
-        quarantine.has_lost_writes || marked.is_ok_and(|regions| !regions.is_empty())
     }
 
     /// Returns the handler for the quarantine of this member's Raft peer.
@@ -217,8 +209,10 @@ impl<E: KvEngine> Running<E> {
         let log = DiskLog::open(&log, data_files).map_err(|error| failed(&error))?;
         let log = TimedLog::new(log, self.runtime.clock.clone(), WAL_FSYNC_SECONDS.clone());
         let inbox = Inbox::new(INBOX_BYTES_MAX, 1);
+        let other_leader_term = LeaderTerm::default();
         let tracker = Arc::new(ReachabilityTracker {
             inbox: inbox.clone(),
+            other_leader_term: other_leader_term.clone(),
             roster: Arc::clone(roster),
         });
         let identity = ServiceIdentity {
@@ -259,6 +253,7 @@ impl<E: KvEngine> Running<E> {
             engine: self.options.engine.clone(),
             log,
             inbox,
+            other_leader_term,
             transport: Arc::new(NetworkTransport(client)),
             snapshots: own,
             election_timeout: ELECTION_TIMEOUT,

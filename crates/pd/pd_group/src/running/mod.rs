@@ -5,6 +5,7 @@
 //! - A founder runs standalone, with nothing replicated, until another server joins (`standalone`).
 //! - From then on it is a member of a Raft group (`membership`).
 //! - A removed member exits, or if it is embedded, starts over without metadata.
+//! - An embedded member whose leader lacks its committed entries [keeps them](crate::lost_writes).
 //! - A forced new cluster makes a server of any role standalone.
 //! - A server at the address of an older cluster's member [stops](crate::displacement).
 //! - An import makes a server without metadata standalone, behind a [fence](crate::fence).
@@ -41,7 +42,9 @@ use crate::removed::Rejection;
 use crate::roster::Roster;
 use crate::server::{Host, Options};
 use crate::settings::OnlineSettings;
-use crate::{displacement, fence, force, local_api, member_dir, records, startup_checks};
+use crate::{
+    displacement, fence, force, local_api, lost_writes, member_dir, records, startup_checks,
+};
 
 /// A disk is almost full with less than this free, and less than a fifth of its capacity.
 const FREE_BYTES_MIN: u64 = 160 << 20;
@@ -307,6 +310,10 @@ impl<E: KvEngine> Running<E> {
         }
 
         loop {
+            if let Some(host) = &self.local.host {
+                host.set_keeps_lost_pd_writes(lost_writes::is_kept(&engine)?);
+            }
+
             let exit = match directory::identity(&engine)? {
                 Some(identity) => self.run_as_member(identity).await?,
                 None if directory::is_new(&engine)? => self.run_without_metadata().await?,
@@ -331,6 +338,12 @@ impl<E: KvEngine> Running<E> {
                     ));
                 }
                 Exit::Rejected(reason) if self.local.is_embedded() => {
+                    // A removal may end the role before the member has noticed its quarantine.
+                    if reason == Rejection::LostWrites || lost_writes::is_marked(&engine)? {
+                        let options = &self.options;
+                        lost_writes::set_aside(&engine, &options.folder, &options.data_files)?;
+                    }
+
                     tracing::info!(%reason, "continuing without a PD member");
                     directory::wipe(&engine)?;
                     member_dir::clear(&self.options.folder)?;

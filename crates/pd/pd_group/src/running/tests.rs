@@ -66,6 +66,8 @@ impl Host for FakeHost {
     fn is_old_copy(&self) -> bool {
         self.reported_generation.load(Ordering::Relaxed) > GENERATION_ON_DISK
     }
+
+    fn set_keeps_lost_pd_writes(&self, _is_kept: bool) {}
 }
 
 /// Returns the options of a server that is never started.

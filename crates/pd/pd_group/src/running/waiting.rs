@@ -26,7 +26,7 @@ use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::roster::Roster;
-use crate::{address_claims, local_api, member_dir, startup_checks};
+use crate::{address_claims, local_api, lost_writes, member_dir, startup_checks};
 
 /// The interval at which a server that is not a member asks for the members and the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +57,10 @@ impl<E: KvEngine> Running<E> {
             self.open_for_clients()?;
         }
 
-        if !self.options.defers_port || !self.local.is_embedded() || self.is_listed() {
+        // `tikv-ctl recover` must reach a server that keeps lost writes.
+        let defers_port = self.options.defers_port && !lost_writes::is_kept(&self.options.engine)?;
+
+        if !defers_port || !self.local.is_embedded() || self.is_listed() {
             // The address may be in use by another server of this machine. That matters only if
             // this one is to be a member, which opens the port again.
             let opened = self.open_for_clients();
@@ -403,7 +406,7 @@ impl<E: KvEngine> Running<E> {
         }
     }
 
-    /// Updates the members and the leader. Returns whether the leader wants this server to join.
+    /// Updates the members and the leader. Returns whether this server is to join the group.
     async fn poll(&self, roster: &Roster<E>) -> bool {
         let (cluster_id, mine) = (roster.identity.cluster_id, roster.me().take_client_urls());
         let leader = roster
@@ -438,7 +441,10 @@ impl<E: KvEngine> Running<E> {
         roster.set_told(known.as_ref());
         HAS_LEADER.set(is_led.into());
 
-        response.is_ok_and(|hello| hello.invites)
+        let is_invited = response.is_ok_and(|hello| hello.invites);
+
+        // A server that keeps lost writes stays out of the group.
+        is_invited && matches!(lost_writes::is_kept(&self.options.engine), Ok(false))
     }
 }
 

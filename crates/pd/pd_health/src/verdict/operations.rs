@@ -53,15 +53,26 @@ fn check_scheduling(survey: &Survey, found: &mut Findings) {
 }
 
 fn check_lost_writes(survey: &Survey, found: &mut Findings) {
+    let advice = "keep the data directory of that server, and see docs/operate/failures.md";
+
     for store in survey.stores.values() {
-        let region_ids = StoreWarnings::of(&store.stats).regions_with_lost_writes;
+        let warnings = StoreWarnings::of(&store.stats);
+
+        let region_ids = warnings.regions_with_lost_writes;
         let text = format!(
             "data loss: {} has committed writes that the leaders of regions {region_ids:?} lack",
             store.name()
         );
         if found.problem(Condition::WRITES_LOST, region_ids.len() as u64, text) {
-            found
-                .advise("keep the data directory of that server, and see docs/operate/failures.md");
+            found.advise(advice);
+        }
+
+        let text = format!(
+            "data loss: {} has committed changes that the PD leader lacks",
+            store.name()
+        );
+        if warnings.keeps_lost_pd_writes && found.problem(Condition::WRITES_LOST, 1, text) {
+            found.advise(advice);
         }
     }
 }

@@ -77,6 +77,14 @@ fn lose_writes(survey: &mut Survey) {
     warnings.attach(&mut store(survey, 1).stats);
 }
 
+fn lose_pd_writes(survey: &mut Survey) {
+    let warnings = StoreWarnings {
+        keeps_lost_pd_writes: true,
+        ..StoreWarnings::default()
+    };
+    warnings.attach(&mut store(survey, 1).stats);
+}
+
 fn hold_gc(survey: &mut Survey, hours: u64) {
     survey.leftovers.barriers.push(BlockingBarrier {
         service_id: "backup".to_owned(),
@@ -141,6 +149,7 @@ fn set_ttl(survey: &mut Survey) {
 #[test_case(3, |it| probe(it, 1).capacity = 9 => "at_risk low_space pd_at_risk region_at_risk"; "a full disk")]
 #[test_case(5, |survey| probe(survey, 1).capacity = 9 => "degraded low_space"; "one of five disks is full")]
 #[test_case(3, lose_writes => "at_risk writes_lost"; "lost writes")]
+#[test_case(3, lose_pd_writes => "at_risk writes_lost"; "lost writes of PD")]
 #[test_case(3, |survey| hold_gc(survey, 25) => "healthy"; "the barrier of a daily backup")]
 #[test_case(3, |survey| hold_gc(survey, 49) => "degraded gc_blocked"; "an old barrier")]
 #[test_case(3, |it| probe(it, 1).quarantined = 1 => "degraded replica_corrupt"; "corruption")]

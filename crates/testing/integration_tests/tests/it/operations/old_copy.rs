@@ -149,7 +149,7 @@ fn lost_writes_can_be_read_from_the_directory_that_was_set_aside() {
 }
 
 #[test]
-fn server_whose_pd_member_has_lost_writes_keeps_running() {
+fn server_whose_pd_member_has_lost_writes_keeps_them_and_runs() {
     let [intact, restored, lagging] = [0, 1, 2];
     let mut site = site(0);
     site.start_joined(3);
@@ -157,8 +157,12 @@ fn server_whose_pd_member_has_lost_writes_keeps_running() {
     lose_a_write(&mut site, intact, restored, lagging);
 
     site.until_logged(intact, "PD lacks changes that this member has committed");
-    site.until_logged(intact, "joining PD group");
+    site.until_status("has committed changes that the PD leader lacks");
     site.until_status("has committed writes that the leaders");
+
+    site.kill(intact);
+    site.restart_serving(intact);
+    site.until_status("has committed changes that the PD leader lacks");
 }
 
 #[test]

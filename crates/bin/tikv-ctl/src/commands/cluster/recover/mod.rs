@@ -189,10 +189,19 @@ impl Guide<'_> {
         }
 
         let cluster_id = survivors.cluster_id;
-        let best = survivors
-            .pds
-            .iter()
-            .max_by_key(|(_, it)| (it.has_metadata, it.log, it.cluster_id == cluster_id));
+        let best = survivors.pds.iter().max_by_key(|(_, pd)| {
+            let is_of_cluster = pd.cluster_id == cluster_id;
+
+            // A server that has metadata without being a member keeps lost writes, which are older.
+            let is_member_with_metadata = pd.has_metadata && pd.member_id != Some(0);
+
+            (
+                pd.has_metadata,
+                pd.log,
+                is_of_cluster,
+                is_member_with_metadata,
+            )
+        });
         let (addr, state) = best.context("no PD responds")?;
         if !state.has_metadata && survivors.stores.is_empty() {
             bail!(
