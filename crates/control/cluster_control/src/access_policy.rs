@@ -98,6 +98,9 @@ pub fn service(cluster_id: u64, gate: Gate, runtime: Runtime) -> grpcio::Service
 
             if is_from_node {
                 install(&gate, offer.policy, &runtime).await?;
+
+                // A PD leader that has started waits for this call of a starting store.
+                gate.confirm_policy();
             }
             Ok(AccessReport::of(&gate))
         };

@@ -43,8 +43,8 @@ impl PdInstance {
     }
 
     /// Continues above the floors of all stores that respond, and withholds timestamps if they are
-    /// too few. Also takes the latest access policy from them. The frontend must be open, and must
-    /// not serve yet.
+    /// too few. Also takes the latest access policy from them, and serves only nodes until one has
+    /// sent it. The frontend must be open, and must not serve yet.
     pub async fn catch_up_with_stores(&self) {
         let shared = &*self.service.shared;
         let control = shared.grpc_control.get().expect("the frontend is open");
@@ -52,6 +52,10 @@ impl PdInstance {
         let mut stores = self.stores();
         stores.retain(has_floors);
         shared.store_reports.begin_waiting();
+
+        if !stores.is_empty() {
+            shared.gate.await_confirmation();
+        }
 
         let calls = stores
             .iter()
@@ -96,12 +100,13 @@ impl PdInstance {
 
     /// Calls `on_reported` once enough stores have reported after
     /// [`catch_up_with_stores`](Self::catch_up_with_stores), unless this PD stops before. The TSO's
-    /// bound is then stored above their floors, so a later leader need not ask again.
+    /// bound is then stored above their floors, and a store has confirmed the access policy, so a
+    /// later leader need not ask again.
     pub fn after_store_reports(&self, on_reported: impl FnOnce() + Send + 'static) {
         let shared = Arc::clone(&self.service.shared);
 
         let waiting = async move {
-            while is_waiting_for_stores(&shared) {
+            while is_waiting_for_stores(&shared) || shared.gate.awaits_confirmation() {
                 let pause = shared.runtime.timer.sleep(REPORTS_POLL_INTERVAL);
                 if let Either::Left(_) = select(shared.stop.wait(), pause).await {
                     return;

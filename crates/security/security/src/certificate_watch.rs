@@ -20,7 +20,7 @@ use crate::handle::Shared;
 use crate::material::{Material, expiry_of};
 use crate::{AllowList, ClientCertificate, PeerNames};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long an HTTP request that is in progress may still take. A watch would never end by itself.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);

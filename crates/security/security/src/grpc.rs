@@ -117,16 +117,21 @@ pub(crate) fn names_of(context: &RpcContext<'_>) -> Option<PeerNames> {
 /// Supplies a server port with the latest certificates.
 struct Fetcher {
     shared: Arc<Shared>,
-    /// The generation that the port uses. gRPC calls the fetcher under its own lock.
+    /// The version of the port's credentials. gRPC calls the fetcher under its own lock.
     given: AtomicU64,
 }
 
 impl ServerCredentialsFetcher for Fetcher {
     fn fetch(&self) -> Result<Option<ServerCredentialsBuilder>, Box<dyn StdError>> {
         let material = self.shared.current();
-        if self.given.swap(material.generation, Ordering::Relaxed) == material.generation {
+        let session_resets = self.shared.grpc_session_resets.load(Ordering::Relaxed);
+
+        // Both only grow, so the sum changes whenever either does.
+        let version = material.generation + session_resets;
+        if self.given.swap(version, Ordering::Relaxed) == version {
             return Ok(None);
         }
+
         let files = &material.files;
         Ok(Some(
             ServerCredentialsBuilder::new()

@@ -7,6 +7,7 @@
 //! These are rejected like any invalid file, and the previous certificates stay in use.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -29,6 +30,8 @@ pub(crate) struct Shared {
     pub(crate) allow: AllowList,
     pub(crate) gate: Gate,
     loaded: Mutex<Loaded>,
+    /// The number of calls of [`Shared::forget_grpc_sessions`].
+    pub(crate) grpc_session_resets: AtomicU64,
 }
 
 struct Loaded {
@@ -66,6 +69,7 @@ impl Security {
                     material: Arc::new(material),
                     failure: None,
                 }),
+                grpc_session_resets: AtomicU64::new(0),
             })),
         })
     }
@@ -99,6 +103,12 @@ impl std::fmt::Debug for Security {
 }
 
 impl Shared {
+    /// Keeps clients from resuming their earlier TLS sessions on the gRPC ports. The ports reload
+    /// their credentials at the next handshake, which replaces the keys of their session tickets.
+    pub(crate) fn forget_grpc_sessions(&self) {
+        self.grpc_session_resets.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns the certificates for the next handshake: the current files if they are valid,
     /// otherwise the previous ones.
     pub(crate) fn current(&self) -> Arc<Material> {

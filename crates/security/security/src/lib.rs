@@ -10,6 +10,7 @@ mod error;
 mod files;
 mod gate;
 mod grpc;
+mod grpc_watch;
 mod handle;
 mod http;
 mod http_client;
@@ -30,7 +31,9 @@ pub use dial::{
 pub use error::{Error, Result};
 pub use gate::{
     CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
+    UnconfirmedPolicy,
 };
+pub use grpc_watch::GrpcWatch;
 pub use handle::Security;
 pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer, identity_of};
 pub use link::{IncomingLink, LINK_PREFACE, LinkStream, begins_link, connect_link};

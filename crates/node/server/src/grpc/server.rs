@@ -12,8 +12,8 @@ use kv::Engine;
 use kvproto::healthpb::create_health;
 use lock_manager::LockManager;
 use node_config::ServerConfig;
-use runtime::{Runtime, Timer};
-use security::Security;
+use runtime::{JoinHandle, Runtime, Timer};
+use security::{GrpcWatch, Security};
 use service::{HealthService, InFlight, Service, ServiceParts, ServingStatus};
 use storage::Storage;
 
@@ -96,6 +96,7 @@ impl Server {
         let peer_port = match options.peer_port.map(bind).transpose() {
             Ok(peer_port) => peer_port,
             Err(error) => {
+                client_port.stop_certificate_checks();
                 discard(client_port.grpc, &options.runtime);
                 return Err(error);
             }
@@ -153,6 +154,8 @@ struct Port {
     grpc: grpcio::Server,
     /// Each port has its own, because the peer port still serves during the drain.
     health: HealthService,
+    /// The task that closes the connections of invalid certificates. There is none without TLS.
+    certificate_checks: Option<JoinHandle<()>>,
 }
 
 impl Port {
@@ -171,19 +174,41 @@ impl Port {
             builder = builder.register_service(create_service());
         }
 
+        let watch = GrpcWatch::new(security, runtime);
+        if let Some(watch) = &watch {
+            builder = watch.guard(builder);
+        }
+
         let mut grpc = builder
             .build()
             .map_err(|error| Error::Grpc(error.to_string()))?;
 
         // Two servers that start concurrently can both have found the address free.
         let addr = options.addr.to_string();
-        if let Err(error) = grpc.add_listening_port(&addr, security.server_credentials()) {
-            discard(grpc, runtime);
-            let reason = format!("cannot listen on {addr}, which may be in use: {error}");
-            return Err(Error::Grpc(reason));
-        }
+        let port = match grpc.add_listening_port(&addr, security.server_credentials()) {
+            Ok(port) => port,
+            Err(error) => {
+                discard(grpc, runtime);
+                let reason = format!("cannot listen on {addr}, which may be in use: {error}");
+                return Err(Error::Grpc(reason));
+            }
+        };
 
-        Ok(Port { grpc, health })
+        let spawner = &runtime.spawner;
+        let certificate_checks =
+            watch.map(|watch| spawner.spawn_dedicated("grpc-certs", watch.run(port)));
+
+        Ok(Port {
+            grpc,
+            health,
+            certificate_checks,
+        })
+    }
+
+    fn stop_certificate_checks(&self) {
+        if let Some(task) = &self.certificate_checks {
+            task.abort();
+        }
     }
 
     fn start(&mut self) {
@@ -192,6 +217,8 @@ impl Port {
     }
 
     async fn close(mut self, timer: &Timer) {
+        self.stop_certificate_checks();
+
         let mut closed = self.grpc.shutdown();
         if timer.timeout(FLUSH_TIMEOUT, &mut closed).await.is_ok() {
             return;

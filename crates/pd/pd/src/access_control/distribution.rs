@@ -205,6 +205,12 @@ pub(crate) async fn spread(shared: &Shared, servers: Servers) -> Result<()> {
     let policy = shared.gate.policy();
     let now = shared.runtime.clock.now();
     let mut targets = other_servers(shared)?;
+
+    // An operator may remove the last store while PD waits for its policy.
+    if !targets.iter().any(|server| server.kind == Kind::Store) {
+        shared.gate.confirm_policy();
+    }
+
     {
         let mut contacts = shared.access.contacts.lock();
         contacts.retain(|server, _| targets.contains(server));
@@ -221,6 +227,11 @@ pub(crate) async fn spread(shared: &Shared, servers: Servers) -> Result<()> {
             && report.policy.revision > policy.revision
         {
             install(shared, report.policy.clone()).await;
+        }
+
+        // Another member confirms nothing: it may have started from an old copy too.
+        if server.kind == Kind::Store && report.is_ok() {
+            shared.gate.confirm_policy();
         }
 
         // A slow exchange must not replace the result of one that began later.

@@ -42,6 +42,12 @@ pub(super) fn needs_of(method: &str, path: &str) -> Vec<Need> {
 pub(crate) fn rejection(caller: &mut Caller, method: &str, path: &str) -> Option<Response> {
     let needs = needs_of(method, path);
 
+    let needs_role = needs.iter().any(|need| *need != Need::Any);
+    if needs_role && let Err(unconfirmed) = caller.require_confirmed_policy() {
+        let error = http_error(StatusCode::SERVICE_UNAVAILABLE, unconfirmed.to_string());
+        return Some(error.into_response());
+    }
+
     // The path of a read may have a key in it. That of a change says what has changed.
     let shown = match http_rules().find(|(pattern, _)| matches(pattern, path)) {
         Some((pattern, _)) if method == "GET" => pattern,

@@ -65,6 +65,14 @@ impl From<Rejection> for RpcStatus {
     }
 }
 
+/// A request that cannot be judged yet, because the policy may be outdated. It has had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "no store responds, so PD cannot tell whether its access policy is the latest: start a store, \
+     or use the certificate of a node"
+)]
+pub struct UnconfirmedPolicy;
+
 /// A client or a server that has sent a request. Each check uses the latest policy.
 #[derive(Clone)]
 pub struct Caller {
@@ -127,6 +135,17 @@ impl Caller {
     #[must_use]
     pub fn is_enforced(&self) -> bool {
         self.mode == Mode::Enforce
+    }
+
+    /// Fails while the gate [awaits a confirmation](super::Gate::await_confirmation). A node
+    /// passes, because its rights come from the configuration, not from the policy.
+    pub fn require_confirmed_policy(&self) -> Result<(), UnconfirmedPolicy> {
+        let is_confirmed = self.state.is_confirmed.load(Ordering::Acquire);
+
+        match is_confirmed || self.rights.is_node() {
+            true => Ok(()),
+            false => Err(UnconfirmedPolicy),
+        }
     }
 
     /// Judges `call` by what `check` says of the caller's roles, and writes the audit log. Only the

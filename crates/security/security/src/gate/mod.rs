@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use access::{Mode, Need, Policy, Rights, Rule, rpc_rule};
-use grpcio::{CheckResult, RpcContext, ServerBuilder, ServerChecker};
+use grpcio::{CheckResult, RpcContext, RpcStatus, RpcStatusCode, ServerBuilder, ServerChecker};
 use parking_lot::{Mutex, RwLock};
 use runtime::Clock;
 use tokio::sync::watch;
@@ -26,7 +26,9 @@ use tokio::sync::watch;
 use self::audit::AuditLog;
 use self::browsers::BrowserChecker;
 use self::caller::Protocol;
-pub use self::caller::{CALLER_HEADER, Caller, Identity, REJECTION_WORDS, Rejection};
+pub use self::caller::{
+    CALLER_HEADER, Caller, Identity, REJECTION_WORDS, Rejection, UnconfirmedPolicy,
+};
 pub use self::tunnels::Tunnel;
 use self::tunnels::Tunnels;
 use crate::grpc::names_of;
@@ -34,6 +36,10 @@ use crate::{PeerNames, Security};
 
 /// The certificates whose rights are cached. The cache is emptied when it is full.
 const CACHED_RIGHTS_MAX: usize = 4096;
+
+/// The calls that are served while the policy is unconfirmed: clients find PD with them. Many other
+/// calls need no role either, but their handlers consult the policy.
+const DISCOVERY_CALLS: [&str; 2] = ["/pdpb.PD/GetMembers", "/grpc.health.v1.Health/Check"];
 
 /// What a server tells its gate before it opens a port.
 #[derive(Clone, Debug)]
@@ -57,6 +63,8 @@ struct State {
     /// Copies of fields of `current`, so that a request takes no lock.
     revision: AtomicU64,
     is_active: AtomicBool,
+    /// False from [`Gate::await_confirmation`] until [`Gate::confirm_policy`].
+    is_confirmed: AtomicBool,
     /// The revision on disk. The lock also orders the writers of the file.
     saved_revision: Mutex<u64>,
     tunnels: Tunnels,
@@ -80,6 +88,7 @@ impl Gate {
             current: watch::Sender::default(),
             revision: AtomicU64::new(0),
             is_active: AtomicBool::new(false),
+            is_confirmed: AtomicBool::new(true),
             saved_revision: Mutex::new(0),
             tunnels: Tunnels::new(clock.clone()),
             audit: AuditLog::new(clock),
@@ -140,6 +149,31 @@ impl Gate {
             *saved_revision = latest.revision;
         }
         Ok(())
+    }
+
+    /// Makes all callers but nodes wait for [`confirm_policy`](Self::confirm_policy), because the
+    /// policy may be that of an old copy. It has an effect only in the mode `enforce`: in the
+    /// others, the servers need not recognize each other as nodes, and no store could reach PD.
+    pub fn await_confirmation(&self) {
+        if let Some(state) = &self.0
+            && state.current().policy.mode == Mode::Enforce
+        {
+            state.is_confirmed.store(false, Ordering::Release);
+        }
+    }
+
+    /// Ends the wait. The policy of the confirming server must have been installed before.
+    pub fn confirm_policy(&self) {
+        if let Some(state) = &self.0 {
+            state.is_confirmed.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns whether callers wait for [`confirm_policy`](Self::confirm_policy).
+    #[must_use]
+    pub fn awaits_confirmation(&self) -> bool {
+        let state = self.0.as_ref();
+        state.is_some_and(|state| !state.is_confirmed.load(Ordering::Acquire))
     }
 
     /// Returns the names in this server's certificate, as of its start.
@@ -304,6 +338,16 @@ impl ServerChecker for RoleChecker {
         }
 
         let path = String::from_utf8_lossy(context.method());
+        if self.0.awaits_confirmation()
+            && !DISCOVERY_CALLS.contains(&&*path)
+            && let Some(caller) = self.0.caller(context)
+            && let Err(unconfirmed) = caller.require_confirmed_policy()
+        {
+            // The caller may well have its role, so it gets a code after which it retries.
+            let code = RpcStatusCode::UNAVAILABLE;
+            return CheckResult::Abort(RpcStatus::with_message(code, unconfirmed.to_string()));
+        }
+
         let Rule::Call(need) = rpc_rule(&path) else {
             return CheckResult::Continue;
         };

@@ -48,6 +48,28 @@ fn gate_with(policy: Policy) -> Gate {
 }
 
 #[test]
+fn unconfirmed_policy_serves_only_nodes() {
+    let gate = gate_with(policy(1, "enforce", &[]));
+    let admin = gate.http_caller(identity("root"), None).unwrap();
+    let node = gate.http_caller(identity("node-1"), None).unwrap();
+
+    gate.await_confirmation();
+    assert_eq!(admin.require_confirmed_policy(), Err(UnconfirmedPolicy));
+    assert_eq!(node.require_confirmed_policy(), Ok(()));
+
+    gate.confirm_policy();
+    assert_eq!(admin.require_confirmed_policy(), Ok(()));
+}
+
+#[test]
+fn policy_that_is_not_enforced_awaits_no_confirmation() {
+    let gate = gate_with(policy(1, "audit", &[]));
+
+    gate.await_confirmation();
+    assert!(!gate.awaits_confirmation());
+}
+
+#[test]
 fn open_caller_follows_the_latest_policy() {
     let gate = gate_with(policy(1, "audit", &[]));
     let mut app = gate.http_caller(identity("app"), None).unwrap();

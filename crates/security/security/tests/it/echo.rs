@@ -52,6 +52,14 @@ pub(crate) struct Echo {
 
 impl Echo {
     pub(crate) fn start(security: &Security) -> Echo {
+        Echo::start_with(security, |builder| builder)
+    }
+
+    /// `configure` may add checks to the server.
+    pub(crate) fn start_with(
+        security: &Security,
+        configure: impl FnOnce(ServerBuilder) -> ServerBuilder,
+    ) -> Echo {
         let service = ServiceBuilder::new()
             .add_unary_handler(&UNARY, |context, bytes, sink| {
                 context.spawn(sink.success(bytes).map(drop));
@@ -67,6 +75,7 @@ impl Echo {
             })
             .build();
         let builder = ServerBuilder::new(Arc::new(Environment::new(2))).register_service(service);
+        let builder = configure(builder);
         let mut server = RECIPIENT.guard(security.guard(builder)).build().unwrap();
         let credentials = security.server_credentials();
         let port = server

@@ -12,6 +12,7 @@ mod echo;
 mod exit;
 mod files;
 mod grpc;
+mod grpc_watch;
 mod http;
 mod rotation;
 mod version_1;

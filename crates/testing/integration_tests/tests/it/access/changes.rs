@@ -4,7 +4,7 @@ use std::fs;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, MethodType, WriteFlags};
-use kvproto::etcdserverpb::{WatchClient, WatchRequest};
+use kvproto::etcdserverpb::{KvClient, RangeRequest, WatchClient, WatchRequest};
 use kvproto::kvrpcpb::GetRequest;
 use kvproto::pdpb::PdClient;
 use kvproto::tikvpb::TikvClient;
@@ -317,6 +317,47 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
             .starts_with(b"mode: enforce")
     };
     eventually("PD has the policy again", is_back).await;
+    site.fails("app", "access list", DENIED);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copy_of_pd_does_not_serve_a_revoked_admin() {
+    let mut site = Site::new();
+    let [ca, cert, key] = site.files("node").map(|path| path.display().to_string());
+    let flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+    let mut pd = PdServer::start_with(flags.map(str::to_owned).to_vec())
+        .await
+        .unwrap();
+
+    let store = site.server("node", "");
+    site.add(store.pd_endpoints(pd.address().to_string())).await;
+    site.enforce(&["app admin"]);
+
+    pd.kill().unwrap();
+    let old_copy = site.dir.path().join("old-copy");
+    copy_directory(&pd.data_dir(), &old_copy);
+    pd.restart().await.unwrap();
+    site.run(ROOT, "access revoke app");
+
+    site.servers[0].kill().unwrap();
+    pd.kill().unwrap();
+    fs::remove_dir_all(pd.data_dir()).unwrap();
+    fs::rename(old_copy, pd.data_dir()).unwrap();
+    pd.restart().await.unwrap();
+
+    site.fails("app", "access list", "no store responds");
+
+    // The command exits with 3, because the store has not confirmed the policy.
+    let for_node = site.ctl("node", "access list");
+    assert!(for_node.stdout.starts_with(b"mode: enforce"));
+
+    let etcd = KvClient::new(site.channel("app", pd.address()));
+    let mut request = RangeRequest::default();
+    request.set_key(b"/tidb/cdc/owner".to_vec());
+    let error = etcd.range(&request).unwrap_err().to_string();
+    assert!(error.contains("no store responds"), "{error}");
+
+    site.servers[0].restart().await.unwrap();
     site.fails("app", "access list", DENIED);
 }
 
