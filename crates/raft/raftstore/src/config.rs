@@ -16,8 +16,9 @@ pub struct Config {
     /// message from the leader. Must be the same on all stores of a cluster. Default 10.
     pub election_ticks: usize,
     /// Whether check quorum and running elections get more time after the store has stalled, for
-    /// an election timeout that is shorter than a slow fsync. Leases, vote guards and the wait for
-    /// a silent leader stay as they are. Default false.
+    /// an election timeout that is shorter than a slow fsync. A leader also stays while its quorum
+    /// is slow. Leases, vote guards and the wait for a silent leader stay as they are. Default
+    /// false.
     pub adapts_election_timeout: bool,
     /// A peer without a leader sends a stale peer check to the other peers each time this many
     /// ticks have passed. Default 60.

@@ -143,6 +143,47 @@ fn leader_stays_and_commits_while_all_disks_are_slow() {
     }
 }
 
+/// The followers commit an entry long before the leader can apply it.
+#[test]
+fn leader_stays_when_its_slow_fsync_ends_after_those_of_its_followers() {
+    const LONG_FSYNC: Duration = Duration::from_secs(3);
+
+    let group = Group::on_slow_disks();
+    let position = group.leader().unwrap();
+    let leader = &group.members[position].engine;
+    let term = leader.leading(REGION).unwrap().term;
+
+    let write = group.write();
+    group.stepper.advance(LONG_FSYNC);
+
+    for (other_position, member) in group.members.iter().enumerate() {
+        if other_position != position {
+            member.process.end_hang();
+        }
+    }
+    group.stepper.advance(LONG_FSYNC);
+
+    group.repair_disks();
+    assert!(group.stepper.block_on(write).unwrap());
+    assert_eq!(leader.leading(REGION).unwrap().term, term);
+}
+
+#[test]
+fn leader_with_the_only_slow_disk_steps_down() {
+    // A leader waits 2.4 s for its apply.
+    const STEP_DOWN: Duration = Duration::from_secs(3);
+
+    let group = Group::on_slow_disks();
+    let position = group.leader().unwrap();
+
+    group.repair_disks();
+    group.members[position].process.hang(LOG_WRITER);
+
+    let _write = group.write();
+    group.stepper.advance(STEP_DOWN);
+    assert_ne!(group.leader(), Some(position));
+}
+
 #[test]
 fn election_completes_while_all_disks_are_slow() {
     let mut group = Group::on_slow_disks();

@@ -6,6 +6,7 @@ use kvproto_messages::pdpb::{PeerStats, RegionHeartbeatRequest};
 use kvproto_messages::raft_serverpb::RaftApplyState;
 use raft::{ProgressState, StateRole};
 
+use super::membership::QuorumPace;
 use super::{Facts, Membership};
 
 /// The Raft status of one peer.
@@ -29,6 +30,9 @@ pub struct PeerStatus {
     pub pending: Vec<metapb::Peer>,
     /// The peers that have not responded for long. Empty unless this peer is the leader.
     pub down: Vec<PeerStats>,
+    /// Whether this peer is the leader, and its quorum has lately been slow to respond. Always
+    /// false without [`Config::adapts_election_timeout`](crate::Config::adapts_election_timeout).
+    pub has_slow_quorum: bool,
 }
 
 /// The replication progress of a peer, as its leader tracks it.
@@ -147,6 +151,7 @@ pub(super) fn peer_status(
         members: member_statuses(facts),
         pending: heartbeat.get_pending_peers().to_vec(),
         down: heartbeat.get_down_peers().to_vec(),
+        has_slow_quorum: facts.is_leader() && membership.quorum_pace() == QuorumPace::Slow,
     }
 }
 

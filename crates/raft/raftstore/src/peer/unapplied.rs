@@ -10,7 +10,7 @@ use kvproto_messages::eraftpb::Entry;
 
 use super::Facts;
 use super::log_writes::LogWrites;
-use super::membership::{ApplyProgress, ApplyWatch};
+use super::membership::{ApplyProgress, ApplyWatch, QuorumPace};
 use crate::Result;
 use crate::apply::{
     AppliedEntry, Apply, ApplyTask, Committed, IngestStall, is_ingest_entry, writes_data,
@@ -179,8 +179,8 @@ impl Unapplied {
         );
     }
 
-    pub(super) fn tick(&mut self, facts: &Facts<'_>) -> ApplyProgress {
-        self.watch.tick(facts)
+    pub(super) fn tick(&mut self, facts: &Facts<'_>, pace: QuorumPace) -> ApplyProgress {
+        self.watch.tick(facts, pace)
     }
 
     /// Applies the next waiting entries to `batch`, or submits them for async apply.

@@ -1,6 +1,7 @@
 //! What a peer knows about the other peers of its region beyond their metadata: which ones respond,
 //! which ones advance, and whether PD has yet to learn of a change in that.
 
+mod quorum_pace;
 mod stalls;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use kvproto_messages::pdpb::PeerStats;
 
 use super::Facts;
 use crate::members;
+pub(super) use quorum_pace::QuorumPace;
+use quorum_pace::QuorumWatch;
 use stalls::Stalls;
 pub(super) use stalls::{ApplyProgress, ApplyWatch};
 
@@ -23,6 +26,8 @@ pub(super) struct Membership {
     /// On a leader: the ticks since the last message from each peer.
     silent_ticks: BTreeMap<u64, usize>,
     stalls: Stalls,
+    /// Unused unless [`Config::adapts_election_timeout`](crate::Config::adapts_election_timeout).
+    quorum_watch: QuorumWatch,
     /// On a leader: the number of peers that waited for a snapshot when they were last counted.
     pending_count: usize,
     /// A peer has returned, is stuck or is quarantined, and `Event::CaughtUp` is not emitted yet.
@@ -76,6 +81,26 @@ impl Membership {
         for member in facts.region.get_peers() {
             *self.silent_ticks.entry(member.get_id()).or_default() += 1;
         }
+
+        if facts.config.adapts_election_timeout {
+            self.tick_quorum_watch(facts);
+        }
+    }
+
+    fn tick_quorum_watch(&mut self, facts: &Facts<'_>) {
+        let has_quorum_responded = members::is_quorum(facts.region, |voter| {
+            voter == facts.peer_id() || self.has_responded_recently(facts, voter)
+        });
+
+        match has_quorum_responded {
+            true => self.quorum_watch.tick_responsive(facts.config),
+            false => self.quorum_watch.tick_silent(),
+        }
+    }
+
+    /// Returns how promptly a quorum has lately responded. Valid only on a leader.
+    pub(super) fn quorum_pace(&self) -> QuorumPace {
+        self.quorum_watch.pace()
     }
 
     /// Counts the `ticks` for which this peer has hibernated against the peers that are down.

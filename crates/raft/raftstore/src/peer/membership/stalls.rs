@@ -13,11 +13,15 @@
 
 use std::collections::BTreeMap;
 
+use super::QuorumPace;
 use crate::Config;
 use crate::peer::Facts;
 
 /// A replica is stuck after this many election timeouts without progress.
 const STUCK_TIMEOUTS: usize = 4;
+/// A leader whose quorum is slow too waits this many times as long for its own apply. It does not
+/// wait for ever, because its disk may hang.
+const SLOW_QUORUM_FACTOR: usize = 4;
 /// Apply lags if a committed entry is still unapplied after this many ticks.
 const APPLY_TICKS_MAX: usize = 2;
 /// A reported apply lag expires after this many ticks. A follower repeats its report sooner.
@@ -59,7 +63,7 @@ pub(in crate::peer) struct ApplyWatch {
 }
 
 impl ApplyWatch {
-    pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>) -> ApplyProgress {
+    pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>, pace: QuorumPace) -> ApplyProgress {
         let applied = facts.applied.index;
 
         if applied < self.unapplied.index {
@@ -74,7 +78,12 @@ impl ApplyWatch {
             self.applied = IndexAge::new(applied);
         }
 
-        let is_stuck = self.applied.ticks >= stuck_ticks(facts.config);
+        let ticks_max = match pace {
+            QuorumPace::Normal => stuck_ticks(facts.config),
+            QuorumPace::Slow => SLOW_QUORUM_FACTOR * stuck_ticks(facts.config),
+        };
+
+        let is_stuck = self.applied.ticks >= ticks_max;
         if facts.is_leader() && is_stuck && !facts.is_singleton() {
             self.applied.ticks = 0;
             ApplyProgress::LeaderIsStuck
@@ -177,7 +186,7 @@ mod tests {
                 ..facts
             };
             let mut watch = ApplyWatch::default();
-            (0..1000).find(|_| watch.tick(&facts) == progress)
+            (0..1000).find(|_| watch.tick(&facts, QuorumPace::Normal) == progress)
         };
 
         let lag = ticks_until(fixture.follower(), ApplyProgress::Lags);
@@ -186,5 +195,19 @@ mod tests {
         let stuck = ticks_until(fixture.leader(), ApplyProgress::LeaderIsStuck);
         assert_eq!(stuck, Some(stuck_ticks(fixture.leader().config)));
         assert_eq!(ticks_until(fixture.leader(), ApplyProgress::Lags), None);
+    }
+
+    #[test]
+    fn leader_with_a_slow_quorum_waits_longer_for_its_apply() {
+        let fixture = Fixture::new();
+        let facts = Facts {
+            applied: position(LAST_INDEX - 1),
+            ..fixture.leader()
+        };
+        let mut watch = ApplyWatch::default();
+
+        let stuck = (0..1000)
+            .find(|_| watch.tick(&facts, QuorumPace::Slow) == ApplyProgress::LeaderIsStuck);
+        assert_eq!(stuck, Some(SLOW_QUORUM_FACTOR * stuck_ticks(facts.config)));
     }
 }

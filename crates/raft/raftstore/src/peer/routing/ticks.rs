@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use crate::peer::membership::ApplyProgress;
+use crate::peer::membership::{ApplyProgress, QuorumPace};
 use crate::peer::{Flow, Notice, Peer, hibernation};
 
 impl<L: RaftLog> Peer<L> {
@@ -45,7 +45,7 @@ impl<L: RaftLog> Peer<L> {
     fn tick_apply(&mut self, now: Instant) {
         let facts = self.group.facts();
 
-        match self.unapplied.tick(&facts) {
+        match self.unapplied.tick(&facts, self.membership.quorum_pace()) {
             ApplyProgress::Normal => {}
             ApplyProgress::Lags => {
                 let notice = Notice::ApplyLag(facts.applied.index);
@@ -75,6 +75,8 @@ impl<L: RaftLog> Peer<L> {
             }
 
             // The leader goes on ticking, because it must send its heartbeats.
+            self.group.postpone_check_quorum();
+        } else if self.is_leader() && self.membership.quorum_pace() == QuorumPace::Slow {
             self.group.postpone_check_quorum();
         }
 
