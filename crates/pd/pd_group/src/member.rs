@@ -25,10 +25,10 @@ use tokio::sync::watch;
 
 use crate::fence::{self, FenceRequests};
 use crate::metadata::{Metadata, REGION};
-use crate::watchdog::until_stuck;
+use crate::watchdog::{LeaderTerm, Watchdog};
 
 /// The election timeout for members on one site. A new leader is elected about 1 s after the old
-/// one fails. On slow disks, check quorum and running elections get more time.
+/// one fails. On slow servers, check quorum and running elections get more time.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 /// Ticks per election timeout.
 const ELECTION_TICKS: usize = 12;
@@ -49,6 +49,8 @@ pub struct Start<E, L> {
     pub log: L,
     /// Receives messages from other members. Messages carry member ids as store ids.
     pub inbox: Inbox,
+    /// The caller lets it observe each message that it passes to `inbox`.
+    pub other_leader_term: LeaderTerm,
     /// Sends messages to other members.
     pub transport: Arc<dyn Transport>,
     /// Directory for incoming and outgoing snapshots, on the same file system as the metadata.
@@ -186,6 +188,7 @@ impl<E: KvEngine> Member<E> {
             config: start.config,
             runtime: runtime.clone(),
             roles,
+            other_leader_term: start.other_leader_term,
             instance,
             fence_requests: start.fence_requests,
         };
@@ -237,6 +240,7 @@ struct LeaderTask<E: KvEngine> {
     runtime: Runtime,
     /// The current term if this member is the leader.
     roles: watch::Receiver<Option<NonZeroU64>>,
+    other_leader_term: LeaderTerm,
     instance: watch::Sender<Option<Arc<PdInstance>>>,
     fence_requests: FenceRequests,
 }
@@ -280,7 +284,7 @@ impl<E: KvEngine> LeaderTask<E> {
         self.runtime.timer.sleep(PAUSE).await;
     }
 
-    /// Runs PD in `term` until a write fails, the leadership is in doubt, or the fence changes.
+    /// Runs PD in `term` until a write fails, the leadership ends, or the fence changes.
     async fn run_instance(&self, term: NonZeroU64) -> pd::Result<()> {
         let metadata = Arc::new(Metadata::open(self.engine.clone(), term, self.id).await?);
 
@@ -305,10 +309,17 @@ impl<E: KvEngine> LeaderTask<E> {
         tracing::info!(member_id = self.id, term, "became PD leader");
         self.instance.send_replace(Some(Arc::clone(&instance)));
 
-        let stuck = Box::pin(until_stuck(&self.engine, &*metadata, &self.runtime));
+        let watchdog = Watchdog {
+            engine: &self.engine,
+            metadata: &*metadata,
+            term,
+            other_leader_term: &self.other_leader_term,
+            runtime: &self.runtime,
+        };
+        let deposed = Box::pin(watchdog.until_leadership_ends());
         let fence_request = Box::pin(self.fence_requests.next());
 
-        match select(select(until_failed.wait(), stuck), fence_request).await {
+        match select(select(until_failed.wait(), deposed), fence_request).await {
             Either::Left((Either::Left(_), _)) => {}
             Either::Left((Either::Right(_), _)) => tracing::warn!(
                 term,

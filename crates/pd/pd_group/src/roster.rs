@@ -37,6 +37,7 @@ use crate::hello::Hello;
 use crate::member::Quarantine;
 use crate::metadata::REGION;
 use crate::running::{Interruption, Local};
+use crate::watchdog::LeaderTerm;
 use crate::{fence, local_api, member, records};
 
 /// The Raft peer responds within this time unless its disk hangs.
@@ -668,6 +669,7 @@ impl<E: KvEngine> Addresses for Roster<E> {
 /// Passes messages and delivery reports to the inbox, and tracks reachability in the roster.
 pub(crate) struct ReachabilityTracker<E: KvEngine> {
     pub(crate) inbox: Inbox,
+    pub(crate) other_leader_term: LeaderTerm,
     pub(crate) roster: Arc<Roster<E>>,
 }
 
@@ -676,6 +678,8 @@ impl<E: KvEngine> RaftInbox for ReachabilityTracker<E> {
         let from = message.get_from_peer().get_store_id();
         self.roster.unreachable_since.lock().remove(&from);
         self.roster.record_contact();
+        self.other_leader_term.observe(&message);
+
         if self.roster.damage.get().is_some() {
             // Without messages, the member neither grants nor wins a vote.
             return Ok(());

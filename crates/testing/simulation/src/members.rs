@@ -10,7 +10,7 @@ use engine_mem::MemEngine;
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use pd::{FatalHandler, PdConfig, PdInstance};
-use pd_group::{ELECTION_TIMEOUT, FenceRequests, Member, Start, bootstrap};
+use pd_group::{ELECTION_TIMEOUT, FenceRequests, LeaderTerm, Member, Start, bootstrap};
 use raftkv::{Inbox, Transport};
 use raftstore::SnapshotFiles;
 use runtime::{Rng, Runtime, Stepper};
@@ -23,6 +23,7 @@ const DRIFT_MAX: u64 = 83_334;
 struct Running {
     member: Arc<Member<MemEngine>>,
     inbox: Inbox,
+    other_leader_term: LeaderTerm,
     alive: Arc<AtomicBool>,
     process: Stepper,
 }
@@ -70,9 +71,7 @@ impl Transport for Links {
             let timer = group.stepper.runtime().timer;
             drop(group.stepper.runtime().spawner.spawn(async move {
                 timer.sleep(late).await;
-                if let Some(inbox) = group.inbox(to) {
-                    inbox.receive(message);
-                }
+                group.deliver(to, message);
             }));
         }
     }
@@ -139,6 +138,16 @@ impl Group {
         Some(self.running.lock().get(&id)?.inbox.clone())
     }
 
+    fn deliver(&self, id: u64, message: RaftMessage) {
+        if let Some(receiver) = self.running.lock().get(&id) {
+            receiver.other_leader_term.observe(&message);
+        }
+
+        if let Some(inbox) = self.inbox(id) {
+            inbox.receive(message);
+        }
+    }
+
     /// Starts a member from the data that survived its last crash, unless it is running.
     pub fn start(self: &Arc<Self>, id: u64) {
         let (disks, mut running) = (self.disks.lock(), self.running.lock());
@@ -149,6 +158,7 @@ impl Group {
         let faster = self.rng.below(2 * DRIFT_MAX + 1) as i32 - DRIFT_MAX as i32;
         let process = self.stepper.process(faster);
         let (runtime, inbox) = (process.runtime(), Inbox::new(64 << 20, 1));
+        let other_leader_term = LeaderTerm::default();
         let alive = Arc::new(AtomicBool::new(true));
 
         // The remaining tasks of a crashed member may fail, because its directory is gone.
@@ -165,6 +175,7 @@ impl Group {
             engine: disks.engine.clone(),
             log: disks.log.clone(),
             inbox: inbox.clone(),
+            other_leader_term: other_leader_term.clone(),
             transport: Arc::new(Links {
                 group: Arc::downgrade(self),
                 from: id,
@@ -184,6 +195,7 @@ impl Group {
         let started = Running {
             member: Arc::new(Member::start(start, &runtime).unwrap()),
             inbox,
+            other_leader_term,
             alive,
             process,
         };
@@ -209,6 +221,17 @@ impl Group {
             process.pause();
             self.stepper.runtime().timer.sleep(length).await;
             process.resume();
+        }
+    }
+
+    /// Blocks the Raft thread of a member for `length`, as a slow fsync does. PD keeps running.
+    pub async fn block_raft_thread(&self, id: u64, length: Duration) {
+        let process = self.running.lock().get(&id).map(|it| it.process.clone());
+
+        if let Some(process) = process {
+            process.hang("raftstore");
+            self.stepper.runtime().timer.sleep(length).await;
+            process.end_hang();
         }
     }
 

@@ -147,7 +147,7 @@ fn timestamps_increase_and_ids_are_unique_under_faults() {
     );
 }
 
-/// A round trip then takes longer than the election timeout and than the watchdog's limit.
+/// A round trip then takes longer than the election timeout.
 #[test]
 fn leader_keeps_serving_while_all_members_are_paused_in_turn() {
     const PAUSE: Duration = Duration::from_millis(2_500);

@@ -4,3 +4,4 @@
 mod failpoints;
 mod failures;
 mod members;
+mod slow_members;
