@@ -7,6 +7,8 @@
 //! 3. Embedded members are spread by `location-labels`: a server that improves the isolation is
 //!    invited, and then the member that is one too many leaves.
 //! 4. The leader hands over if its disk is almost full, or to a member with a higher priority.
+//! 5. Slow is not down. While a member is unsteady, the leader starts no change that can wait, and
+//!    does not undo one that it has started.
 
 use std::cmp::Reverse;
 
@@ -21,12 +23,20 @@ pub(crate) struct MemberState {
     pub(crate) is_voter: bool,
     /// The member responds and has caught up.
     pub(crate) is_healthy: bool,
+    /// It has lately both passed and failed a probe, so `is_healthy` may be chance.
+    pub(crate) is_unsteady: bool,
     /// Its store is being removed, or it has been down for too long.
     pub(crate) is_leaving: bool,
     pub(crate) is_low_on_space: bool,
     pub(crate) priority: i32,
     /// The id and the location of its store, if it is embedded.
     pub(crate) host: Option<(u64, Location)>,
+}
+
+impl MemberState {
+    fn is_steadily_down(&self) -> bool {
+        !self.is_healthy && !self.is_unsteady
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +62,8 @@ pub(crate) fn next_action(
         .find(|it| !it.is_voter)
         .map(|it| Action::Promote(it.id));
     let voters = members.iter().filter(|it| it.is_voter).count();
-    let is_settled = ready().count() == members.len();
+    let is_steady = members.iter().all(|member| !member.is_unsteady);
+    let is_settled = is_steady && ready().count() == members.len();
     let may_go = |it: &&MemberState| !it.is_healthy || spare.is_empty() || ready().count() >= max;
     let leaving = members.iter().filter(|it| it.is_leaving).filter(may_go);
     let leaving = leaving
@@ -70,10 +81,28 @@ pub(crate) fn next_action(
     }
     if voters % 2 == 0 {
         let followers = members.iter().filter(|it| it.is_voter && !it.is_leader);
-        let worst = followers.min_by_key(|it| (it.is_healthy, !it.is_leaving));
-        return worst.map(|it| Action::Demote(it.id));
+        let worst = followers.min_by_key(|member| {
+            (
+                !member.is_steadily_down(),
+                member.is_healthy,
+                !member.is_leaving,
+            )
+        })?;
+
+        // Four voters tolerate one failure, as three do, so the leader can wait until it knows
+        // which one is worst. With two voters, the failure of either stops the group.
+        let should_wait = !is_steady && voters > 2 && !worst.is_steadily_down();
+        return (!should_wait).then_some(Action::Demote(worst.id));
     }
-    let fitness = |it: &MemberState| (!it.is_low_on_space, it.priority, it.is_leader);
+
+    let fitness = |member: &MemberState| {
+        (
+            !member.is_low_on_space,
+            !member.is_unsteady,
+            member.priority,
+            member.is_leader,
+        )
+    };
     let best = members
         .iter()
         .filter(|it| it.is_voter && it.is_healthy)
@@ -142,8 +171,8 @@ mod tests {
     use super::Action::*;
     use super::*;
 
-    /// Each word is a member: its zone, then `l`earner, `d`own, `o`ffline, `f`ull or `p`riority.
-    /// The first member leads. `spare` has the zones of the stores 11, 12 and so on.
+    /// Each word is a member: its zone, then `l`earner, `d`own, `u`nsteady, `o`ffline, `f`ull or
+    /// `p`riority. The first member leads. `spare` has the zones of the stores 11, 12 and so on.
     #[test_case("A Al", "" => None; "a second member has no vote")]
     #[test_case("A Al Al", "" => Some(Promote(2)); "a third member")]
     #[test_case("A A Al", "" => Some(Promote(3)); "the second promotion")]
@@ -160,6 +189,14 @@ mod tests {
     #[test_case("A B C", "ABC" => None; "three zones")]
     #[test_case("Af Af A", "" => Some(TransferLeader(3)); "a full disk")]
     #[test_case("A Ap Apd", "" => Some(TransferLeader(2)); "a higher priority")]
+    #[test_case("A Apu A", "" => None; "a higher priority on a slow server")]
+    #[test_case("Af Au Af", "" => Some(TransferLeader(2)); "full is worse than slow")]
+    #[test_case("A Al A A", "" => Some(Promote(2)); "a surplus voter gets a successor")]
+    #[test_case("A Al Au A", "" => None; "a surplus voter stays while a member is slow")]
+    #[test_case("A Adu A A", "" => None; "one missed probe does not undo a promotion")]
+    #[test_case("A Adu Ad A", "" => Some(Demote(3)); "a dead voter among slow ones")]
+    #[test_case("A Au", "" => Some(Demote(2)); "two voters do not wait")]
+    #[test_case("A Au B", "C" => None; "no invitation while a member is slow")]
     fn action(members: &str, spare: &str) -> Option<Action> {
         let location = |zone: &str| vec![Some(zone[..1].to_owned())];
         let members = (1..).zip(members.split(' ')).map(|(id, word)| MemberState {
@@ -167,6 +204,7 @@ mod tests {
             is_leader: id == 1,
             is_voter: !word.contains('l'),
             is_healthy: !word.contains('d'),
+            is_unsteady: word.contains('u'),
             is_leaving: word.contains('o'),
             is_low_on_space: word.contains('f'),
             priority: word.contains('p').into(),

@@ -17,6 +17,7 @@ use pd_etcd::meta_store::MetaBatch;
 use pd_health::MemberHealth;
 
 use super::Leader;
+use super::probe_history::ProbeHistory;
 use crate::channels::address;
 use crate::hello::Hello;
 use crate::reconcile::{Action, Location, MemberState, next_action};
@@ -42,6 +43,10 @@ fn is_leaving(stores: &[Store], member: &Record) -> bool {
         .iter()
         .find(|it| Some(it.get_id()) == host.map(|it| it.store_id));
     store.is_some_and(|it| it.get_state() != StoreState::Up)
+}
+
+fn is_healthy(health: &MemberHealth) -> bool {
+    health.is_reachable && health.is_caught_up
 }
 
 /// Returns the wanted number of members. During a rolling change it is the higher one.
@@ -144,10 +149,16 @@ impl<E: KvEngine> Leader<E> {
     async fn plan(
         &self,
         instance: &PdInstance,
+        history: &mut ProbeHistory,
         replaces_lost: bool,
         waits: bool,
     ) -> (Option<Action>, bool) {
         let probed = self.probe_members().await;
+        let probed_at = self.member.runtime.clock.now();
+        for health in &probed {
+            history.record(health.member.get_member_id(), is_healthy(health), probed_at);
+        }
+
         let (stores, keys) = (instance.stores(), instance.location_labels());
         let priorities = instance.leader_priorities();
         let located = |store: &Store| -> (u64, Location) {
@@ -166,7 +177,8 @@ impl<E: KvEngine> Leader<E> {
                 id,
                 is_leader: id == self.me(),
                 is_voter: health.is_voter,
-                is_healthy: health.is_reachable && health.is_caught_up,
+                is_healthy: is_healthy(health),
+                is_unsteady: history.is_unsteady(id, probed_at),
                 is_leaving: is_lost || is_leaving(&stores, &health.member),
                 is_low_on_space: self.roster.is_low_on_space(id),
                 priority: priorities.get(&id).copied().unwrap_or(0),
@@ -252,7 +264,9 @@ impl<E: KvEngine> Leader<E> {
 
     /// Promotes the learners that can vote. The caller holds the lock for membership changes.
     pub(super) async fn promote_learners(&self, instance: &PdInstance) -> Result<()> {
-        while let (Some(Action::Promote(id)), _) = self.plan(instance, false, true).await {
+        let history = &mut ProbeHistory::default();
+
+        while let (Some(Action::Promote(id)), _) = self.plan(instance, history, false, true).await {
             self.member.promote(id).await?;
         }
         Ok(())
@@ -280,12 +294,13 @@ impl<E: KvEngine> Leader<E> {
     async fn step(
         &self,
         instance: &PdInstance,
+        history: &mut ProbeHistory,
         replaces_lost: bool,
         waits: bool,
     ) -> (Result<bool>, bool) {
         let conf = || (self.member.members(), self.member.voters());
         let before = conf();
-        let (action, is_leaving) = self.plan(instance, replaces_lost, waits).await;
+        let (action, is_leaving) = self.plan(instance, history, replaces_lost, waits).await;
         let changed = async {
             let changing = self.changing.lock().await;
             self.update_records().await?;
@@ -322,12 +337,14 @@ impl<E: KvEngine> Leader<E> {
     pub(crate) async fn maintain(&self, instance: &PdInstance, replaces_lost: bool) -> Infallible {
         // Under the previous leader, the members may have communicated only with that leader.
         self.roster.reset_down_times();
+
+        let history = &mut ProbeHistory::new(&self.member.members());
         let clock = &self.member.runtime.clock;
         let (mut last, mut pause, mut calm_at) = (String::new(), BUSY_INTERVAL, clock.now());
         loop {
             self.timer().sleep(pause).await;
             let waits = clock.now() < calm_at + SUCCESSOR_TIMEOUT;
-            let (changed, is_leaving) = self.step(instance, replaces_lost, waits).await;
+            let (changed, is_leaving) = self.step(instance, history, replaces_lost, waits).await;
             calm_at = if is_leaving { calm_at } else { clock.now() };
             pause = if changed == Ok(true) {
                 BUSY_INTERVAL

@@ -1,6 +1,7 @@
 //! Membership management on the PD leader: adding and removing members, and leader transfer.
 
 mod maintenance;
+mod probe_history;
 mod removal;
 
 use std::collections::BTreeMap;
