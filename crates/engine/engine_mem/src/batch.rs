@@ -31,6 +31,13 @@ impl Op {
         }
     }
 
+    pub(crate) fn puts_into(&self, range: &EngineRange) -> bool {
+        match self {
+            Op::Put(_, key, _) => range.start[..] <= key[..] && key[..] < range.end[..],
+            Op::Delete(..) | Op::DeleteRange(..) => false,
+        }
+    }
+
     pub(crate) fn record_change(&self, keys: &mut BatchChanges) {
         match self {
             Op::Put(cf, key, _) | Op::Delete(cf, key) => keys.add(*cf, key, key),

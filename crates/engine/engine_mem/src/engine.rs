@@ -376,6 +376,9 @@ impl KvEngine for MemEngine {
         let deleted: Vec<_> = batch.ops.iter().filter_map(Op::deleted_range).collect();
         let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch(&deleted));
 
+        let put_watches = shared.range_latches.put_watches();
+        let _put = put_watches.begin_put(|range| batch.ops.iter().any(|op| op.puts_into(range)));
+
         let mut changed_keys = BatchChanges::default();
         for op in &batch.ops {
             op.record_change(&mut changed_keys);

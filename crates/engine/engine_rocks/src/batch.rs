@@ -141,6 +141,54 @@ fn encode_record(rep: &mut Vec<u8>, tags: Tags, cf_id: u32, strings: &[&[u8]]) {
     }
 }
 
+/// A record of the representation.
+struct Record<'a> {
+    tag: u8,
+    cf_id: u32,
+    key: &'a [u8],
+    /// Empty for the deletion of a key.
+    value_or_end: &'a [u8],
+}
+
+/// Removes the first record from `rest`. Returns `None` if there is none, or if it is malformed.
+fn take_record<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
+    let tag = *rest.split_off_first()?;
+
+    let names_cf = [PUT.other_cf, DELETE.other_cf, DELETE_RANGE.other_cf].contains(&tag);
+    let cf_id = match names_cf {
+        true => u32::try_from(decode_var_u64(rest).ok()?).ok()?,
+        false => 0,
+    };
+
+    let key = take_string(rest)?;
+    let value_or_end: &[u8] = match DELETE.contains(tag) {
+        true => &[],
+        false => take_string(rest)?,
+    };
+
+    Some(Record {
+        tag,
+        cf_id,
+        key,
+        value_or_end,
+    })
+}
+
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(decode_var_u64(rest).ok()?).ok()?;
+
+    rest.split_off(..length)
+}
+
+/// Returns whether a finished batch puts a key into `range`, in any column family.
+pub(crate) fn puts_into(rep: &[u8], range: &EngineRange) -> bool {
+    let keys = range.start.as_slice()..range.end.as_slice();
+    let mut rest = &rep[HEADER_LEN..];
+
+    std::iter::from_fn(|| take_record(&mut rest))
+        .any(|record| PUT.contains(record.tag) && keys.contains(&record.key))
+}
+
 /// Extracts the column family id from a batch with one empty put that RocksDB built.
 pub(crate) fn cf_id_of_probe(rep: &[u8]) -> Option<u32> {
     let (tag, mut rest) = rep.get(HEADER_LEN..)?.split_first()?;

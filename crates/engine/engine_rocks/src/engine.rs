@@ -14,7 +14,7 @@ use engine_traits::{
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
-use crate::batch::RocksWriteBatch;
+use crate::batch::{self, RocksWriteBatch};
 use crate::config::Config;
 use crate::database::{BlockCache, Database, Role};
 use crate::error::from_rocks;
@@ -216,6 +216,9 @@ impl KvEngine for RocksEngine {
         let changed_keys = batch.changed_keys.clone();
         let range_deletions = batch.range_deletions;
         let rep = batch.finish()?;
+
+        let put_watches = self.range_latches().put_watches();
+        let _put = put_watches.begin_put(|range| batch::puts_into(&rep, range));
 
         let written = database.empty_spans.track_write(
             changed_keys,

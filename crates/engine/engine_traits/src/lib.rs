@@ -13,6 +13,7 @@ mod maintenance;
 mod newer_entries;
 mod options;
 mod pressure;
+mod put_watch;
 mod range;
 mod range_latch;
 mod read_counts;
@@ -29,6 +30,7 @@ pub use maintenance::{BlobGc, CompactionEstimate, CorruptFile, SpaceNeed, WalByp
 pub use newer_entries::NewerEntries;
 pub use options::{IterOptions, ReadOptions, WriteOptions};
 pub use pressure::{Backlog, CfPressure, WritePressure, WriteStall};
+pub use put_watch::{PutFence, PutInFlight, PutWatch, PutWatches};
 pub use range::{EngineRange, overlap};
 pub use range_latch::{RangeLatch, RangeLatches, ReplacedRanges, ReplacementWatch};
 pub use read_counts::ReadCounts;

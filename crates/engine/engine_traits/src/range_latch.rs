@@ -21,7 +21,7 @@ use std::thread::{self, ThreadId};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::{EngineRange, overlap};
+use crate::{EngineRange, PutWatches, overlap};
 
 /// The number of ranges at which a watch merges them into one, to bound its memory.
 const WATCHED_RANGES_MAX: usize = 1024;
@@ -34,6 +34,7 @@ pub struct RangeLatches(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     released: Condvar,
+    put_watches: PutWatches,
 }
 
 #[derive(Default)]
@@ -114,6 +115,13 @@ impl RangeLatches {
             latches: self.clone(),
             id,
         }
+    }
+
+    /// Returns the watches that order a replacement with the ordinary writes, which take no latch.
+    /// The engine announces its batches there itself. The caller announces an ingest.
+    #[must_use]
+    pub fn put_watches(&self) -> &PutWatches {
+        &self.0.put_watches
     }
 
     fn add_holder(

@@ -7,11 +7,11 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use engine_traits::{Cf, EngineIterator, IterOptions, ReadOptions};
+use engine_traits::{Cf, EngineIterator, IterOptions, PutWatch, ReadOptions};
 use futures::{Future, Stream, StreamExt as _};
 use kvproto_core::{kvrpcpb, metapb};
 use runtime::Instant;
-use txn_types::{Key, TimeStamp, Value};
+use txn_types::{Key, KeyRange, TimeStamp, Value};
 
 use crate::in_memory_locks::SnapshotLocks;
 use crate::{ReadMeter, Result, region_error};
@@ -537,14 +537,21 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
     /// Returns a snapshot of all data on this store, regardless of regions and leadership. It shows
     /// what [`destroy_range`](Self::destroy_range) would remove, and must serve no client's read.
-    fn store_snapshot(&self) -> Self::Snap;
+    ///
+    /// The watch notices every put into the stored keys of `range` that the snapshot lacks. The
+    /// call blocks its thread until the store's writes in flight have ended.
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch);
 
     /// Removes `[start, end)` from all data column families of this store and frees the space. It
     /// bypasses regions, latches and replication: the caller guarantees that the range will not be
     /// read again, and sends the request to every store. Until it completes, readers of the range
     /// may see inconsistent states. It continues if the future is dropped.
     ///
+    /// With a `watch` over the range, it removes no key that was put after the watch began.
+    ///
     /// # Errors
+    /// - A region error if `watch` has seen a put, which [`PutWatch::has_put`] then confirms. The
+    ///   older keys may be gone.
     /// - [`server_is_busy`](region_error::server_is_busy) if too many ranges are queued.
     /// - [`Error::Closed`](crate::Error::Closed) if the engine is stopping.
     /// - [`undetermined_result`](region_error::undetermined_result) or
@@ -562,7 +569,8 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// use txn_types::Key;
     ///
     /// stepper.block_on(kv::write(&engine, ctx.clone(), put(b"k", b"v")))?;
-    /// stepper.block_on(engine.destroy_range(Key::from_raw(b"a"), Key::from_raw(b"z")))?;
+    /// let destroyed = engine.destroy_range(Key::from_raw(b"a"), Key::from_raw(b"z"), None);
+    /// stepper.block_on(destroyed)?;
     ///
     /// let snapshot = stepper.block_on(engine.async_snapshot(SnapshotContext::new(ctx)))?;
     /// assert_eq!(snapshot.get(Cf::Default, &Key::from_raw(b"k"))?, None);
@@ -572,6 +580,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<Self>;
 }
 

@@ -35,8 +35,9 @@ pub(crate) fn delete_all(
     regions: Arc<Regions>,
     commands: CommandQueue,
 ) -> DeleteAll {
+    // This deletes within the call, and so under the fence of the watch.
     Box::new(
-        move |start, end| match delete(&engine, &regions, &start, &end) {
+        move |start, end, _watch| match delete(&engine, &regions, &start, &end) {
             Ok(RangeSize::Small) => ready(Ok(())).boxed(),
             // The Raft entries that wrote the range take as much space as the range did.
             Ok(RangeSize::Large) => shrink_logs(&commands).map(Ok).boxed(),

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use engine_traits::KvEngine;
+use engine_traits::{KvEngine, PutWatch};
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, FutureExt, Shared, ready};
 use futures::{Future, Stream};
 use kv::in_memory_locks::RegionStamp;
 use kv::region_check::{check_key, check_ranges};
-use kv::space::{DestroyQueue, DiskGate};
+use kv::space::{DestroyQueue, DiskGate, watched_snapshot};
 use kv::{
     Engine, Error, RegionBounds, RegionSnapshot, Result, SnapshotContext, Subscribed, WriteData,
     WriteEvent, region_error,
@@ -27,7 +27,7 @@ use raftstore::{
     WriteCommand,
 };
 use runtime::{Clock, Instant, ShutdownTrigger, Spawner, Timer};
-use txn_types::{Key, TimeStamp, split_keys};
+use txn_types::{Key, KeyRange, TimeStamp, split_keys};
 
 use crate::commands::{Command, CommandQueue, queue_full};
 use crate::environment::{SplitIds, Transport};
@@ -675,16 +675,17 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         self.split_at(ctx, keys, key_bytes_max)
     }
 
-    fn store_snapshot(&self) -> Self::Snap {
-        RegionSnapshot::of_store(self.inner.engine.snapshot())
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch) {
+        watched_snapshot(&self.inner.engine, range)
     }
 
     fn destroy_range(
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        self.destroy_after_announcing(start, end)
+        self.destroy_after_announcing(start, end, watch)
     }
 }
 

@@ -13,7 +13,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use engine_traits::{Cf, KvEngine};
+use engine_traits::{Cf, KvEngine, PutWatch};
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
@@ -214,18 +214,19 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> BoxFuture<'static, Result<()>> {
         let destroy = self.inner.destroy.clone();
         let announcer = self.inner.gap_announcer.get().cloned();
 
         let Some((announcer, range)) = announcer.zip(encoded_keys_between(&start, &end)) else {
-            let queued = destroy.push(start, end);
+            let queued = destroy.push(start, end, watch);
             return async move { queued?.await.unwrap_or(Err(Error::Closed)) }.boxed();
         };
 
         let task = self.inner.spawner.spawn(async move {
             let announcement = announcer.announce(range, GapCause::Destruction).await?;
-            let destroyed = destroy.push(start, end)?.await;
+            let destroyed = destroy.push(start, end, watch)?.await;
 
             announcement.await;
             destroyed.unwrap_or(Err(Error::Closed))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use engine_mem::{MemEngine, MemSnapshot};
-use engine_traits::{Cf, KvEngine as _};
+use engine_traits::{Cf, PutWatch};
 use futures::Stream;
 use kv::in_memory_locks::{LockTableLimits, LockTableQuota, RegionLocks};
 use kv::region_check::{check_key, check_ranges};
@@ -18,7 +18,7 @@ use kvproto_core::kvrpcpb::Context;
 use kvproto_core::metapb;
 use parking_lot::Mutex;
 use runtime::Clock;
-use txn_types::{Key, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::Behaviour;
 use crate::peer::RegionPeer;
@@ -257,16 +257,24 @@ impl Engine for RegionEngine {
         }))
     }
 
-    fn store_snapshot(&self) -> Self::Snap {
-        RegionSnapshot::of_store(self.with(|state| state.disk.snapshot()))
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch) {
+        self.with(|state| kv::space::watched_snapshot(&state.disk, range))
     }
 
     fn destroy_range(
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let range = |cf| Modify::DeleteRange(cf, start.clone(), end.clone());
-        ready(self.with(|state| state.write_data(Cf::DATA.map(range).into())))
+
+        // Every write holds the lock of the state, so no put comes between the check and this one.
+        ready(self.with(|state| {
+            if watch.as_ref().is_some_and(PutWatch::has_put) {
+                return Err(kv::region_error::stale_command().into());
+            }
+            state.write_data(Cf::DATA.map(range).into())
+        }))
     }
 }

@@ -3,11 +3,18 @@
 //! This is the last step of garbage collection for whole tables. It is not replicated and takes no
 //! latches: the caller guarantees that the range is never read or written again, and sends the
 //! request to every store.
+//!
+//! That guarantee is about transactional keys. Under API V1, other clients may put raw keys into
+//! the range at any time, and a follower cannot hold those puts back. So the store destroys a span
+//! only if no put has reached it since the scan that found it free of raw keys. Otherwise it scans
+//! that span again.
+//!
 //! Must never: be reachable through a request that a client could mistake for an ordinary deletion.
 
 use std::future::Future;
 
 use api_version::KvFormat;
+use engine_traits::PutWatch;
 use futures::future::{Either, ready, try_join_all};
 use kv::Engine;
 use lock_manager::LockManager;
@@ -20,6 +27,9 @@ use crate::transactional_spans::transactional_spans;
 use crate::{Error, Result, Storage, metrics};
 
 const KIND: &str = "unsafe_destroy_range";
+
+/// The request fails if a put overtakes this many scans of one span.
+const SCANS_MAX: usize = 8;
 
 /// What `UnsafeDestroyRange` does with the raw keys of API V1. In the other formats, the bounds
 /// already say which kind is meant.
@@ -43,7 +53,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///
     /// - `InvalidRange` if a bound is empty or `start` is greater than `end`.
     /// - `KeyTooLarge` if a bound exceeds `max-key-size`.
-    /// - `InvalidRequest` if raw keys must be spared, and cannot be separated from the others.
+    /// - `InvalidRequest` if raw keys must be spared, and cannot be separated from the others, or
+    ///   if clients keep writing into the range.
     /// - `Kv` if the engine fails, and `Closed` if it is shutting down.
     ///
     /// # Examples
@@ -94,7 +105,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             return Either::Right(Either::Left(result));
         }
 
-        let destructions = ranges.into_iter().map(|range| destroy(&self.engine, range));
+        let destructions = ranges
+            .into_iter()
+            .map(|range| destroy(&self.engine, range, None));
         let destroyed = try_join_all(destructions);
 
         Either::Right(Either::Right(async move { Ok(destroyed.await.map(drop)?) }))
@@ -111,28 +124,71 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 }
 
+/// A span in which a scan has found no raw key.
+struct Span {
+    range: KeyRange,
+    /// Covers all that this scan has read, which may be more than the span.
+    watch: PutWatch,
+    /// The number of scans that have read the span, with this one.
+    scan_count: usize,
+}
+
 async fn destroy_between_raw_keys<E: Engine>(engine: E, ranges: Vec<KeyRange>) -> Result<()> {
     let mut spans = Vec::new();
-
-    // The snapshot ends with this block, because it would keep the space from being reclaimed.
-    {
-        let snapshot = engine.store_snapshot();
-        for range in &ranges {
-            spans.extend(transactional_spans(&snapshot, range)?);
-        }
+    for range in &ranges {
+        spans.extend(scan_for_spans(&engine, range, 1)?);
     }
 
     // A long value sorts after its lock and its write record, and counts as a raw pair without
-    // them. So it goes first, in case the store crashes between two spans.
-    for span in spans.into_iter().rev() {
-        destroy(&engine, span).await?;
+    // them. So the last span goes first, in case the store crashes between two spans.
+    while let Some(span) = spans.pop() {
+        // The engine would reject the span too, but only after it has announced a gap to PD.
+        if !span.watch.has_put() {
+            match destroy(&engine, span.range.clone(), Some(span.watch.clone())).await {
+                Ok(()) => continue,
+                Err(error) if !is_overtaken(&error, &span.watch) => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+
+        if span.scan_count == SCANS_MAX {
+            // This is no region error, because TiDB's GC takes a response with one for a success.
+            return Err(Error::InvalidRequest(
+                "clients keep writing into this range, so this store has not destroyed all of it; \
+                 repeat the request, or delete the transactional keys with KvDeleteRange"
+                    .to_owned(),
+            ));
+        }
+        spans.extend(scan_for_spans(&engine, &span.range, span.scan_count + 1)?);
     }
     Ok(())
+}
+
+/// Reads `range`. Its snapshot ends here, because it would keep the space from being reclaimed.
+fn scan_for_spans<E: Engine>(engine: &E, range: &KeyRange, scan_count: usize) -> Result<Vec<Span>> {
+    let (snapshot, watch) = engine.store_snapshot(range);
+    let ranges = transactional_spans(&snapshot, range)?;
+
+    let span_of = |range| Span {
+        range,
+        watch: watch.clone(),
+        scan_count,
+    };
+    Ok(ranges.into_iter().map(span_of).collect())
+}
+
+/// Returns whether a destruction has failed because of a put.
+fn is_overtaken(error: &kv::Error, watch: &PutWatch) -> bool {
+    error.region_error().is_some() && watch.has_put()
 }
 
 fn destroy<E: Engine>(
     engine: &E,
     range: KeyRange,
+    watch: Option<PutWatch>,
 ) -> impl Future<Output = kv::Result<()>> + Send + 'static + use<E> {
-    engine.destroy_range(Key::from_encoded(range.start), Key::from_encoded(range.end))
+    let start = Key::from_encoded(range.start);
+    let end = Key::from_encoded(range.end);
+
+    engine.destroy_range(start, end, watch)
 }

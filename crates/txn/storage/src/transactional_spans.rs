@@ -46,8 +46,8 @@ pub(crate) fn transactional_spans<S: Snapshot>(
 
 fn inseparable(reason: &str) -> Error {
     Error::InvalidRequest(format!(
-        "raw and transactional keys {reason} in this range, and nothing was destroyed on this \
-         store; delete the transactional keys with KvDeleteRange, or destroy both kinds with \
+        "raw and transactional keys {reason} in this range, so this store has not destroyed it; \
+         delete the transactional keys with KvDeleteRange, or destroy both kinds with \
          `tikv-ctl unsafe-destroy-range`"
     ))
 }

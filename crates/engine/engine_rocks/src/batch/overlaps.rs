@@ -11,9 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use codec::number::decode_var_u64;
-
-use super::{DELETE, DELETE_RANGE, HEADER_LEN, PUT, encode_record};
+use super::{DELETE_RANGE, HEADER_LEN, encode_record, take_record};
 
 type Keys<'a> = Range<&'a [u8]>;
 
@@ -62,36 +60,19 @@ fn find_deletions(rep: &[u8]) -> Option<Vec<Deletion<'_>>> {
     let mut deletions = Vec::new();
     let mut rest = rep.get(HEADER_LEN..)?;
 
-    while let Some(&tag) = rest.split_off_first() {
-        let record_start = rep.len() - rest.len() - size_of_val(&tag);
+    while !rest.is_empty() {
+        let record_start = rep.len() - rest.len();
+        let record = take_record(&mut rest)?;
 
-        let names_cf = [PUT.other_cf, DELETE.other_cf, DELETE_RANGE.other_cf].contains(&tag);
-        let cf_id = match names_cf {
-            true => u32::try_from(decode_var_u64(&mut rest).ok()?).ok()?,
-            false => 0,
-        };
-
-        let key = take_string(&mut rest)?;
-        if DELETE.contains(tag) {
-            continue;
-        }
-
-        let value_or_end = take_string(&mut rest)?;
-        if DELETE_RANGE.contains(tag) {
+        if DELETE_RANGE.contains(record.tag) {
             deletions.push(Deletion {
                 bytes: record_start..rep.len() - rest.len(),
-                cf_id,
-                keys: key..value_or_end,
+                cf_id: record.cf_id,
+                keys: record.key..record.value_or_end,
             });
         }
     }
     Some(deletions)
-}
-
-fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(decode_var_u64(rest).ok()?).ok()?;
-
-    rest.split_off(..length)
 }
 
 /// The keys that later deletions cover, as disjoint ranges.

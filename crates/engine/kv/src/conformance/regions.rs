@@ -96,7 +96,7 @@ fn split_key_outside_the_region_is_rejected<E: Engine>(subject: &Subject<E>) {
 fn a_destroyed_range_is_empty<E: Engine>(subject: &Subject<E>) {
     fill(subject);
     for _ in 0..2 {
-        let destroyed = subject.engine.destroy_range(key("f"), key("j"));
+        let destroyed = subject.engine.destroy_range(key("f"), key("j"), None);
         subject.stepper.block_on(destroyed).unwrap();
         for cf in Cf::DATA {
             let left = scan(&subject.snapshot(), cf, IterOptions::default());

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
+use engine_traits::{Cf, CompactionFilterFactory, KvEngine, PutWatch};
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared};
 use futures::{Future, Stream, future};
 use kvproto_core::{kvrpcpb, metapb};
 use runtime::{Clock, Runtime};
-use txn_types::{Key, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp};
 
 pub use config::Config;
 use flashback::{Change, Flashback, Passage};
@@ -400,6 +400,7 @@ impl<E: KvEngine> LocalEngine<E> {
             deadline,
             passage,
             change: None,
+            watch: None,
             result_tx,
         });
         LocalWrite::waiting(result_rx, subscribed)
@@ -418,6 +419,7 @@ impl<E: KvEngine> LocalEngine<E> {
                 deadline: None,
                 passage: Passage::Always,
                 change: Some(change),
+                watch: None,
                 memory_locks: None,
                 result_tx,
             });
@@ -429,7 +431,7 @@ impl<E: KvEngine> LocalEngine<E> {
 
 /// Returns a function that deletes a range through the writer, like any other write.
 fn delete_all(queue: Arc<Queue>, memory_locks: RegionLocks) -> DeleteAll {
-    Box::new(move |start, end| {
+    Box::new(move |start, end, watch| {
         let delete = |cf| Modify::DeleteRange(cf, start.clone(), end.clone());
         let modifies = Cf::DATA.map(delete).to_vec();
         let (result_tx, result_rx) = oneshot::channel();
@@ -440,6 +442,7 @@ fn delete_all(queue: Arc<Queue>, memory_locks: RegionLocks) -> DeleteAll {
             deadline: None,
             passage: Passage::Always,
             change: None,
+            watch,
             result_tx,
         });
         result_rx
@@ -530,16 +533,17 @@ impl<E: KvEngine> Engine for LocalEngine<E> {
         future::ready(usable.map(|_| vec![self.current_region()]))
     }
 
-    fn store_snapshot(&self) -> Self::Snap {
-        RegionSnapshot::of_store(self.inner.engine.snapshot())
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch) {
+        space::watched_snapshot(&self.inner.engine, range)
     }
 
     fn destroy_range(
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        let queued = self.inner.destroy.push(start, end);
+        let queued = self.inner.destroy.push(start, end, watch);
         async move { queued?.await.unwrap_or_else(|_| Err(stopped())) }
     }
 }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
+use engine_traits::PutWatch;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ pub(crate) struct PendingWrite {
     pub(crate) passage: Passage,
     /// A change of the region's state, instead of changes of data.
     pub(crate) change: Option<Change>,
+    /// For a destruction that must remove no key that was put after this watch began.
+    pub(crate) watch: Option<PutWatch>,
     /// Locks in memory that it replaces or removes.
     pub(crate) memory_locks: Option<LocksInWrite>,
     pub(crate) result_tx: oneshot::Sender<Result<()>>,

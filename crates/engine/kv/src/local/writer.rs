@@ -25,7 +25,7 @@ use runtime::Clock;
 use super::flashback::{Change, Flashback};
 use super::queue::{PendingWrite, Queue};
 use crate::in_memory_locks::RegionLocks;
-use crate::space::{Deleted, DestroyQueue};
+use crate::space::{Deleted, DestroyQueue, overtaken_by_put};
 use crate::{Error, Modify, metrics, region_error};
 
 /// Called once, with the reason, when durability is lost. In production it aborts the process,
@@ -145,6 +145,8 @@ impl<E: KvEngine> Writer<E> {
                 write.finish(Err(Error::DeadlineExceeded));
             } else if let Err(error) = self.flashback.check_write(write.passage) {
                 write.finish(Err(error));
+            } else if would_destroy_new_key(&write, &valid) {
+                write.finish(Err(overtaken_by_put()));
             } else {
                 valid.push(write);
             }
@@ -206,6 +208,22 @@ impl<E: KvEngine> Writer<E> {
         ));
         Ok(())
     }
+}
+
+/// Returns whether `write` is a watched destruction that a put has overtaken. This task writes all
+/// puts, so such a put is either written already or `earlier` in the same group.
+fn would_destroy_new_key(write: &PendingWrite, earlier: &[PendingWrite]) -> bool {
+    let Some(watch) = &write.watch else {
+        return false;
+    };
+
+    let mut modifies = earlier.iter().flat_map(|write| &write.modifies);
+    let is_watched_put = |modify: &Modify| match modify {
+        Modify::Put(_, key, _) => watch.covers(&keys::data_key(key.as_encoded())),
+        Modify::Delete(..) | Modify::DeleteRange(..) => false,
+    };
+
+    watch.has_put() || modifies.any(is_watched_put)
 }
 
 fn add_to_batch(

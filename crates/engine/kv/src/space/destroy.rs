@@ -12,6 +12,9 @@
 //! and after a crash the repeated request would spare it. Only a full disk, which rejects step 1,
 //! gets step 2 first.
 //!
+//! A caller that has chosen its range from a snapshot passes a [`PutWatch`]. Steps 1 and 2 each run
+//! under the fence of that watch, and fail if a key was put since the snapshot.
+//!
 //! Ranges are destroyed one at a time, on a thread that may block, and the queue is bounded.
 //!
 //! The same thread frees the space of ranges that clients have deleted, after the response. Earlier
@@ -22,19 +25,41 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::{mem, slice};
 
-use engine_traits::{Cf, EngineRange, KvEngine};
+use engine_traits::{Cf, EngineRange, KvEngine, PutWatch};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
-use txn_types::Key;
+use txn_types::{Key, KeyRange};
 
 use super::reclaim::Reclaimer;
-use crate::{Error, Modify, Result, WriteOutcome, region_error};
+use crate::{Error, Modify, RegionSnapshot, Result, WriteOutcome, region_error};
 
 /// Deletes all keys in a range, from every column family and from the in-memory locks. The future
 /// completes when the deletion is durable.
-pub type DeleteAll = Box<dyn Fn(Key, Key) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+///
+/// The watch is fenced only during the call. A deletion that is written later must check it again.
+pub type DeleteAll =
+    Box<dyn Fn(Key, Key, Option<PutWatch>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// Implements [`Engine::store_snapshot`](crate::Engine::store_snapshot) for a store on `engine`.
+pub fn watched_snapshot<E: KvEngine>(
+    engine: &E,
+    range: &KeyRange,
+) -> (RegionSnapshot<E::Snapshot>, PutWatch) {
+    let watched = keys::data_key(&range.start)..keys::data_end_key(&range.end);
+
+    // The watch comes first, so that no put falls between the two.
+    let watch = engine.range_latches().put_watches().watch(watched);
+    let snapshot = RegionSnapshot::of_store(engine.snapshot());
+
+    (snapshot, watch)
+}
+
+/// Returns the error for a deletion whose watch has seen a put.
+pub(crate) fn overtaken_by_put() -> Error {
+    region_error::stale_command().into()
+}
 
 /// Maximum number of queued ranges.
 const WAITING_MAX: usize = 256;
@@ -133,6 +158,7 @@ impl Deleted {
 struct DestroyRequest {
     start: Key,
     end: Key,
+    watch: Option<PutWatch>,
     result_tx: oneshot::Sender<Result<()>>,
 }
 
@@ -215,11 +241,17 @@ impl DestroyQueue {
 
     /// Queues a range for destruction. The receiver completes when the range is empty and, unless
     /// it was small, its space is freed.
-    pub fn push(&self, start: Key, end: Key) -> Result<oneshot::Receiver<Result<()>>> {
+    pub fn push(
+        &self,
+        start: Key,
+        end: Key,
+        watch: Option<PutWatch>,
+    ) -> Result<oneshot::Receiver<Result<()>>> {
         let (result_tx, result_rx) = oneshot::channel();
         let request = DestroyRequest {
             start,
             end,
+            watch,
             result_tx,
         };
         let mut waiting = self.0.lock();
@@ -288,13 +320,14 @@ impl<E: KvEngine> Destroyer<E> {
             if let Task::Destroy(DestroyRequest {
                 start,
                 end,
+                watch,
                 result_tx,
             }) = task
             {
                 let result = if self.waiting.is_closed() {
                     Err(Error::Closed)
                 } else {
-                    self.destroy(start, end).await
+                    self.destroy(start, end, watch.as_ref()).await
                 };
                 // The caller may have gone; the range is destroyed nevertheless.
                 drop(result_tx.send(result));
@@ -336,19 +369,19 @@ impl<E: KvEngine> Destroyer<E> {
         }
     }
 
-    async fn destroy(&mut self, start: Key, end: Key) -> Result<()> {
+    async fn destroy(&mut self, start: Key, end: Key, watch: Option<&PutWatch>) -> Result<()> {
         let range = engine_range(&start, &end);
 
         if self.waiting.is_out_of_space() {
-            self.delete(&start, &end, Ssts::Deleted)?.await?;
+            self.delete(&start, &end, watch, Ssts::Deleted)?.await?;
         } else if self.is_large(&range) {
             // This fails if the disk has just become full, and the next step frees space then. That
             // step reports any other failure, because it repeats this one.
-            let _ = self.delete(&start, &end, Ssts::Kept)?.await;
+            let _ = self.delete(&start, &end, watch, Ssts::Kept)?.await;
 
-            self.delete(&start, &end, Ssts::Deleted)?.await?;
+            self.delete(&start, &end, watch, Ssts::Deleted)?.await?;
         } else {
-            self.delete(&start, &end, Ssts::Kept)?.await?;
+            self.delete(&start, &end, watch, Ssts::Kept)?.await?;
         }
 
         if let Err(error) = self.reclaimer.reclaim(&self.engine, range) {
@@ -371,12 +404,23 @@ impl<E: KvEngine> Destroyer<E> {
     }
 
     /// Starts the deletion of all keys in a range. The future completes when that is durable.
-    fn delete(&self, start: &Key, end: &Key, ssts: Ssts) -> Result<BoxFuture<'static, Result<()>>> {
+    fn delete(
+        &self,
+        start: &Key,
+        end: &Key,
+        watch: Option<&PutWatch>,
+        ssts: Ssts,
+    ) -> Result<BoxFuture<'static, Result<()>>> {
         let range = engine_range(start, end);
 
         // Without the latch, a restore or an ingest could lose its values and keep its write
         // records. A replicated store deletes within the call of `delete_all`.
         let _latch = self.engine.range_latches().latch(slice::from_ref(&range));
+
+        let _fence = match watch {
+            Some(watch) => Some(watch.fence().ok_or_else(overtaken_by_put)?),
+            None => None,
+        };
 
         if ssts == Ssts::Deleted {
             for cf in FILES_OF {
@@ -385,7 +429,7 @@ impl<E: KvEngine> Destroyer<E> {
             }
         }
 
-        let deletion = (self.delete_all)(start.clone(), end.clone());
+        let deletion = (self.delete_all)(start.clone(), end.clone(), watch.cloned());
         Ok(deletion.map_err(half_done).boxed())
     }
 }

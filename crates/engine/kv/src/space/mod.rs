@@ -10,7 +10,8 @@ use std::sync::Arc;
 use engine_traits::{Cf, CompactionFilter, CompactionFilterFactory, KvEngine, Verdict};
 use keys::DATA_PREFIX_KEY;
 
-pub use destroy::{DeleteAll, Deleted, DestroyQueue, Destroyer};
+pub(crate) use destroy::overtaken_by_put;
+pub use destroy::{DeleteAll, Deleted, DestroyQueue, Destroyer, watched_snapshot};
 pub use gate::{DiskGate, DiskStatus};
 
 /// Installs a compaction filter factory for `cf`. The filters get encoded keys and never see local

@@ -12,6 +12,7 @@ use futures::future::{FutureExt as _, join, ready};
 use kv::space::{DeleteAll, Destroyer};
 use kv::{Config, Engine, Modify, WriteData};
 use runtime::{Rng, Runtime, Stepper};
+use txn_types::KeyRange;
 
 use crate::fixture::{Fixture, key, start};
 
@@ -41,7 +42,7 @@ async fn destroys_what_lies_inside<E: KvEngine>(fixture: &Fixture<E>) {
     }
     fixture
         .local
-        .destroy_range(key("b"), key("c"))
+        .destroy_range(key("b"), key("c"), None)
         .await
         .unwrap();
     for (name, stays) in [
@@ -56,12 +57,12 @@ async fn destroys_what_lies_inside<E: KvEngine>(fixture: &Fixture<E>) {
     // Again, and where nothing is.
     fixture
         .local
-        .destroy_range(key("b"), key("c"))
+        .destroy_range(key("b"), key("c"), None)
         .await
         .unwrap();
     fixture
         .local
-        .destroy_range(key("x"), key("y"))
+        .destroy_range(key("x"), key("y"), None)
         .await
         .unwrap();
     fixture.write(everywhere("b", b"new")).await.unwrap();
@@ -107,7 +108,7 @@ fn on_disk_and_the_space_comes_back() {
     }
     let used = engine.disk_usage().unwrap();
     assert!(used > 3 * KEYS * VALUE as u64, "{used} bytes");
-    block_on(fixture.local.destroy_range(key("fill"), key("film"))).unwrap();
+    block_on(fixture.local.destroy_range(key("fill"), key("film"), None)).unwrap();
     // RocksDB's background thread may still be deleting the inputs of the last compaction.
     let deadline = runtime.clock.now() + TIMEOUT;
     while let left @ LEFT_MAX.. = engine.disk_usage().unwrap() {
@@ -121,7 +122,7 @@ fn on_disk_and_the_space_comes_back() {
     assert_eq!(block_on(present(&fixture, "a")), [true; 3]);
 
     block_on(fixture.local.close());
-    let closed = block_on(fixture.local.destroy_range(key("a"), key("b")));
+    let closed = block_on(fixture.local.destroy_range(key("a"), key("b"), None));
     assert!(matches!(closed, Err(kv::Error::Closed)), "{closed:?}");
     drop(fixture);
     runtime.shutdown();
@@ -203,7 +204,7 @@ fn ssts_are_deleted_only_after_the_keys_of_all_column_families() {
         let found = Arc::clone(&found);
         let probe = record_key(0);
 
-        Box::new(move |_, _| {
+        Box::new(move |_, _, _| {
             let record = engine_traits::Peekable::get(&engine, Cf::Write, &probe).unwrap();
             found.lock().unwrap().push(record.is_some());
             ready(Ok(())).boxed()
@@ -213,13 +214,49 @@ fn ssts_are_deleted_only_after_the_keys_of_all_column_families() {
     let (stopped, _) = oneshot::channel();
     let (destroyer, queue) = Destroyer::new(engine, delete_all, stopped);
     let request = async {
-        let destroyed = queue.push(key("a"), key("z")).unwrap();
+        let destroyed = queue.push(key("a"), key("z"), None).unwrap();
         destroyed.await.unwrap().unwrap();
         queue.close();
     };
     block_on(join(destroyer.run(), request));
 
     assert_eq!(*found.lock().unwrap(), [true, false]);
+}
+
+async fn watched_destruction_spares_later_puts<E: KvEngine>(fixture: &Fixture<E>) {
+    let range = KeyRange::new(key("b").as_encoded(), key("d").as_encoded());
+    let destroy = |watch| fixture.local.destroy_range(key("b"), key("d"), Some(watch));
+
+    let (_, watch) = fixture.local.store_snapshot(&range);
+    fixture.write(everywhere("c", b"v")).await.unwrap();
+
+    assert!(destroy(watch).await.is_err());
+    assert_eq!(present(fixture, "c").await, [true; 3]);
+
+    // Neither an earlier put nor one beside the range stops it.
+    let (_, watch) = fixture.local.store_snapshot(&range);
+    fixture.write(everywhere("d", b"v")).await.unwrap();
+
+    destroy(watch).await.unwrap();
+    assert_eq!(present(fixture, "c").await, [false; 3]);
+}
+
+#[test]
+fn watched_destruction_spares_later_puts_in_memory() {
+    let stepper = Stepper::new(1);
+    let fixture = start(MemEngine::new(), &stepper.runtime(), Config::default());
+
+    stepper.block_on(watched_destruction_spares_later_puts(&fixture));
+}
+
+#[test]
+fn watched_destruction_spares_later_puts_on_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &engine_rocks::Config::default()).unwrap();
+    let stepper = Stepper::new(1);
+    let fixture = start(engine, &stepper.runtime(), Config::default());
+
+    stepper.block_on(watched_destruction_spares_later_puts(&fixture));
 }
 
 /// A destroyed range stays empty after a crash.
@@ -232,7 +269,7 @@ fn destroy_range_is_durable_when_it_completes() {
         .block_on(fixture.write(everywhere("b", b"v")))
         .unwrap();
     stepper
-        .block_on(fixture.local.destroy_range(key("a"), key("c")))
+        .block_on(fixture.local.destroy_range(key("a"), key("c"), None))
         .unwrap();
     let survived = start(engine.crash(), &stepper.runtime(), Config::default());
     assert_eq!(stepper.block_on(present(&survived, "b")), [false; 3]);

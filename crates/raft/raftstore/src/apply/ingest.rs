@@ -13,7 +13,7 @@
 
 use std::path::{Path, PathBuf};
 
-use engine_traits::{Cf, KvEngine};
+use engine_traits::{Cf, KvEngine, overlap};
 use fail::fail_point;
 use kv::region_error;
 use kvproto_messages::eraftpb::{Entry, EntryType};
@@ -106,7 +106,11 @@ impl Apply {
         }
 
         let range = snapshot::data_range(self.region());
-        let _latch = engine.range_latches().latch(&[range]);
+        let latches = engine.range_latches();
+        let _latch = latches.latch(std::slice::from_ref(&range));
+        let _put = latches
+            .put_watches()
+            .begin_put(|watched| overlap(watched, &range));
 
         let paths: Vec<PathBuf> = ids.iter().map(|id| staged.path(id)).collect();
         let files: Vec<(Cf, &Path)> = ids

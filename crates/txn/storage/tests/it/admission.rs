@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use api_version::ApiV1;
 use engine_mem::MemEngine;
-use engine_traits::{KvEngine, WriteBatch, WriteOptions};
+use engine_traits::{KvEngine, PutWatch, WriteBatch, WriteOptions};
 use futures::future::Either;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt as _};
@@ -24,7 +24,7 @@ use online_config::ReadableSize;
 use runtime::{Instant, Stepper, VirtualClock};
 use storage::{Config, Error, ScanOptions, Storage};
 use test_tools::requests;
-use txn_types::{Key, TimeStamp, Write, WriteType};
+use txn_types::{Key, KeyRange, TimeStamp, Write, WriteType};
 
 use crate::harness::{
     Client as _, Response, TxnRequest as _, World, local_engine, local_region, new_storage, tracker,
@@ -111,16 +111,17 @@ impl Engine for SlowEngine {
         self.inner.finish_flashback(ctx, start_ts)
     }
 
-    fn store_snapshot(&self) -> Self::Snap {
-        self.inner.store_snapshot()
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch) {
+        self.inner.store_snapshot(range)
     }
 
     fn destroy_range(
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = kv::Result<()>> + Send + 'static + use<> {
-        self.inner.destroy_range(start, end)
+        self.inner.destroy_range(start, end, watch)
     }
 }
 

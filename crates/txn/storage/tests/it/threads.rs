@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use api_version::ApiV1;
 use engine_mem::MemEngine;
+use engine_traits::PutWatch;
 use futures::Stream;
 use interleave::{Thread, point};
 use kv::{Engine, LocalEngine, LocalRegion, SnapshotContext, Subscribed, WriteData, WriteEvent};
@@ -23,7 +24,7 @@ use online_config::ReadableDuration;
 use runtime::{Rng, Stepper};
 use storage::{Config, Error, KeyLocked, Storage};
 use test_tools::requests;
-use txn_types::{Key, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::harness::{
     Client as _, Output, TxnRequest, detector, local_engine, local_region, new_storage,
@@ -89,16 +90,17 @@ impl<E: Engine> Engine for Turning<E> {
         self.0.finish_flashback(ctx, start_ts)
     }
 
-    fn store_snapshot(&self) -> Self::Snap {
-        self.0.store_snapshot()
+    fn store_snapshot(&self, range: &KeyRange) -> (Self::Snap, PutWatch) {
+        self.0.store_snapshot(range)
     }
 
     fn destroy_range(
         &self,
         start: Key,
         end: Key,
+        watch: Option<PutWatch>,
     ) -> impl Future<Output = kv::Result<()>> + Send + 'static + use<E> {
-        self.0.destroy_range(start, end)
+        self.0.destroy_range(start, end, watch)
     }
 }
 

@@ -64,15 +64,11 @@ fn raw_bounds(world: &World, rows: &Span) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// Returns whether the seed has an operation that loses writes. `UnsafeDestroyRange` loses a raw
-/// key that reaches a store during the call.
+/// Returns whether the seed has an operation that loses writes.
 fn may_lose_raw_keys(world: &World) -> bool {
     let profile = &world.profile;
 
-    profile.has(Operation::DestroyRange)
-        || profile.has(Operation::Recovery)
-        || profile.returns_to_copies
-        || profile.runbook.is_some()
+    profile.has(Operation::Recovery) || profile.returns_to_copies || profile.runbook.is_some()
 }
 
 async fn put(world: &World, row: Key, raw_key: &[u8]) {
