@@ -6,7 +6,7 @@
 
 use engine_traits::{Cf, KvEngine};
 use futures::{StreamExt as _, stream};
-use kv::{Modify, WriteData};
+use kv::{Modify, WriteData, region_error};
 use kvproto::import_sstpb::{ApplyRequest, ApplyResponse, KVMeta, Range, RewriteRule};
 use log_format::{Error as LogError, Piece, PieceLocation, read_piece};
 use txn_types::{Key, KeyRange, Write, WriteType};
@@ -108,7 +108,13 @@ impl<E: KvEngine> Importer<E> {
         written.set_start(least.to_vec());
         written.set_end(greatest.to_vec());
 
+        // A range deletion that has read the region already would not spare these entries.
         let ctx = request.get_context();
+        let Some(_guard) = (parts.admit_ingest)(ctx.get_region_id()) else {
+            let busy = region_error::server_is_busy("a range deletion is in progress");
+            return Err(Failure::Region(busy.into()));
+        };
+
         let range = KeyRange::new(least, &[greatest, &[0]].concat());
         let announced = parts.engine.announce_gap(ctx, range).await;
         let (term, announcement) = announced.map_err(Failure::Region)?;

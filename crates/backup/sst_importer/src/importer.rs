@@ -49,8 +49,8 @@ pub struct ImporterParts<E: KvEngine> {
     pub policy: Policy,
     /// Runs before a file is staged. An error rejects the file.
     pub before_staging: Arc<dyn Fn() -> std::result::Result<(), String> + Send + Sync>,
-    /// Runs with the region id before each ingest is proposed. It returns a guard that is kept
-    /// until the ingest has a result, or `None` while a range deletion is in flight in the region.
+    /// Runs with the region id before each ingest or `Apply`. It returns a guard that is kept
+    /// until that write has a result, or `None` while a range deletion is in flight in the region.
     pub admit_ingest: Box<dyn Fn(u64) -> Option<IngestGuard> + Send + Sync>,
     /// The number of downloads and scans for duplicates that run at once. Further ones wait.
     pub threads: usize,

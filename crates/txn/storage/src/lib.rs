@@ -12,6 +12,7 @@ mod get;
 mod get_runs;
 mod leaders;
 mod limits;
+mod log_restore;
 mod memory;
 mod memory_locks;
 pub mod metrics;

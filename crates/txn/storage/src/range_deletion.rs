@@ -15,6 +15,7 @@ use kv::{Modify, Snapshot};
 use mvcc::TxnEntries;
 use txn_types::{Key, KeyRange, successor};
 
+use crate::log_restore::LogRestore;
 use crate::reads::{SCAN_YIELD_KEYS, yield_now};
 use crate::{Error, Result};
 
@@ -82,10 +83,14 @@ impl RangeDeletion {
     pub(crate) async fn sparing_other_kind<S: Snapshot>(
         &self,
         snapshot: &S,
+        log_restore: LogRestore,
     ) -> Result<Vec<Modify>> {
         let is_raw_in_default =
             self.kind == KeyKind::Raw && self.ranges.iter().all(|(cf, _)| *cf == Cf::Default);
-        if is_raw_in_default && !may_have_transactions(snapshot)? {
+        if is_raw_in_default
+            && log_restore == LogRestore::NotRunning
+            && !may_have_transactions(snapshot)?
+        {
             return Ok(self.tombstones());
         }
 
@@ -94,7 +99,7 @@ impl RangeDeletion {
             if self.kind == KeyKind::Raw && *cf != Cf::Default {
                 delete_raw_keys(snapshot, *cf, range, &mut modifies).await?;
             } else {
-                self.delete_stretches(snapshot, *cf, range, &mut modifies)
+                self.delete_stretches(snapshot, log_restore, *cf, range, &mut modifies)
                     .await?;
             }
 
@@ -140,6 +145,7 @@ impl RangeDeletion {
     async fn delete_stretches<S: Snapshot>(
         &self,
         snapshot: &S,
+        log_restore: LogRestore,
         cf: Cf,
         range: &KeyRange,
         modifies: &mut Vec<Modify>,
@@ -164,6 +170,10 @@ impl RangeDeletion {
             } else {
                 KeyKind::Raw
             };
+
+            if kind == KeyKind::Raw && self.kind == KeyKind::Raw {
+                log_restore.check_is_raw(cf, entries.key())?;
+            }
 
             if kind == self.kind {
                 stretch.add(entries.key());
@@ -360,7 +370,9 @@ mod tests {
         };
 
         let snapshot = RegionSnapshot::of_store(leader.snapshot());
-        let modifies = deletion.sparing_other_kind(&snapshot).now_or_never();
+        let modifies = deletion
+            .sparing_other_kind(&snapshot, LogRestore::NotRunning)
+            .now_or_never();
         let modifies = modifies.unwrap().unwrap();
 
         let deletes = |cf: Cf, key: &Key| {

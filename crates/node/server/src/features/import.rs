@@ -16,6 +16,14 @@ pub(super) fn start(
     let config = context.store.config;
     let node = context.store.node;
 
+    // BR pauses GC on every store while it replays a log.
+    let gate_of_gc = context.ingest_gate.clone();
+    gate_of_gc.set_gc_paused(config.gc.is_paused());
+    node.controller
+        .subscribe(&["gc.ratio-threshold"], move |config| {
+            gate_of_gc.set_gc_paused(config.gc.is_paused());
+        });
+
     let causal_ts = context.causal_ts.clone();
     let ingest_gate = context.ingest_gate.clone();
 

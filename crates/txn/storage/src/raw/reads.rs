@@ -308,7 +308,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         fill_cache: bool,
     ) -> RawView<'s, E::Snap, F> {
         let now_secs = format::now_secs::<F>(self.scheduler.clock());
-        RawView::new(snapshot, cf, now_secs, fill_cache)
+        let log_restore = self.scheduler.ingest_gate().log_restore();
+
+        RawView::new(snapshot, cf, now_secs, fill_cache).with_log_restore(log_restore)
     }
 }
 

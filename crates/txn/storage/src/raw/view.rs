@@ -17,6 +17,7 @@ use txn_types::Key;
 
 use super::{RawKvPair, format};
 use crate::Result;
+use crate::log_restore::LogRestore;
 use crate::range_deletion::Layout;
 use crate::reads::{SCAN_YIELD_KEYS, yield_now};
 
@@ -33,6 +34,8 @@ pub(super) struct RawView<'s, S, F> {
     /// The second of the Unix epoch; see [`format::now_secs`].
     pub(super) now_secs: u64,
     pub(super) fill_cache: bool,
+    /// Matters only to scans.
+    log_restore: LogRestore,
     format: PhantomData<F>,
 }
 
@@ -43,7 +46,16 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
             cf,
             now_secs,
             fill_cache,
+            log_restore: LogRestore::NotRunning,
             format: PhantomData,
+        }
+    }
+
+    /// Makes scans fail at an entry that may belong to a log restore.
+    pub(super) fn with_log_restore(self, log_restore: LogRestore) -> Self {
+        RawView {
+            log_restore,
+            ..self
         }
     }
 
@@ -127,6 +139,7 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
             iter,
             cf: self.cf,
             txn_entries: TxnEntries::of(self.snapshot),
+            log_restore: self.log_restore,
             direction,
             key_only,
             now_secs: self.now_secs,
@@ -151,6 +164,7 @@ pub(super) struct RawScanner<'s, S: Snapshot, F> {
     cf: Cf,
     /// The entries to pass over; only in API V1.
     txn_entries: TxnEntries<'s, S>,
+    log_restore: LogRestore,
     direction: Direction,
     key_only: bool,
     now_secs: u64,
@@ -191,8 +205,12 @@ impl<S: Snapshot, F: KvFormat> RawScanner<'_, S, F> {
         let key = self.iter.key();
         let value = self.iter.value();
 
-        let is_transactional = Layout::of(F::TAG) == Layout::Mixed
-            && self.txn_entries.has_entry(self.cf, key, value)?;
+        let is_mixed = Layout::of(F::TAG) == Layout::Mixed;
+        let is_transactional = is_mixed && self.txn_entries.has_entry(self.cf, key, value)?;
+        if is_mixed && !is_transactional {
+            self.log_restore.check_is_raw(self.cf, key)?;
+        }
+
         let found = if is_transactional {
             None
         } else {

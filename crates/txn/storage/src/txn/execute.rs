@@ -145,11 +145,12 @@ where
             running.write_for_deletion(WriteData::default()).await?;
             running.place.enter_pool().await;
 
+            let log_restore = scheduler.ingest_gate().log_restore();
             let view = SnapshotContext::new(running.ctx.clone());
             let snapshot = scheduler.snapshot(view, &running.deadline).await?;
 
             WriteData {
-                modifies: deletion.sparing_other_kind(&snapshot).await?,
+                modifies: deletion.sparing_other_kind(&snapshot, log_restore).await?,
                 term: snapshot.term(),
                 ..WriteData::default()
             }

@@ -3,15 +3,19 @@
 //! Such a deletion reads its range to spare the keys of the other kind, and then writes range
 //! tombstones between them. An ingest passes no latch and no check of
 //! [`super::range_deletions`]. If it came between that read and that write, a raw deletion would
-//! remove the long values that it has brought, and a transactional one its raw keys.
+//! remove the long values that it has brought, and a transactional one its raw keys. The writes
+//! of a log restore bypass the scheduler too, and count as ingests here.
 //!
 //! Whichever of the two comes second is rejected, and its client repeats it. The region id is
 //! enough to tell a conflict, because a split or a merge in between rejects the deletion's write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+
+use crate::log_restore::LogRestore;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Writer {
@@ -30,6 +34,7 @@ struct InFlight {
 #[derive(Clone, Debug, Default)]
 pub struct IngestGate {
     regions: Arc<Mutex<BTreeMap<u64, InFlight>>>,
+    is_gc_paused: Arc<AtomicBool>,
 }
 
 /// Keeps the other kind of writer out of a region until it is dropped.
@@ -41,6 +46,20 @@ pub struct IngestGatePass {
 }
 
 impl IngestGate {
+    /// Records whether GC is paused, as it is during BR's log restore. Raw scans and raw range
+    /// deletions then fail at a key that may be a long value whose write record is yet to come.
+    pub fn set_gc_paused(&self, is_paused: bool) {
+        self.is_gc_paused.store(is_paused, Ordering::SeqCst);
+    }
+
+    pub(crate) fn log_restore(&self) -> LogRestore {
+        if self.is_gc_paused.load(Ordering::SeqCst) {
+            LogRestore::MayBeRunning
+        } else {
+            LogRestore::NotRunning
+        }
+    }
+
     /// Admits an ingest, unless a range deletion is in flight in the region. The caller keeps the
     /// pass until the ingest has a result.
     pub fn admit_ingest(&self, region_id: u64) -> Option<IngestGatePass> {

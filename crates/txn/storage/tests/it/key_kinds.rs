@@ -278,6 +278,32 @@ fn destruction_spares_raw_keys_unless_it_is_told_otherwise(cf: Cf) {
 }
 
 #[test]
+fn destruction_spares_a_concurrent_raw_put() {
+    for seed in 0..SEEDS {
+        let world = World::new(seed);
+        prewrite(&world, b"done", &LONG_VALUE, START_TS);
+        commit(&world, b"done", START_TS);
+
+        let storage = &world.storage;
+        let write = storage.put_raw(world.context(), b"k", b"raw");
+        let destruction =
+            storage.unsafe_destroy_range(b"a".to_vec(), b"z".to_vec(), RawKeys::Spare);
+
+        let (destroyed, written) = world.run(join(world.start(destruction), world.start(write)));
+        destroyed.unwrap();
+        written.unwrap();
+
+        let expected = Pairs::from([(b"k".to_vec(), b"raw".to_vec())]);
+        assert_eq!(
+            raw_pairs(&world, Cf::Default, false),
+            expected,
+            "seed {seed}"
+        );
+        assert_eq!(txn_get(&world, b"done"), None, "seed {seed}");
+    }
+}
+
+#[test]
 fn destruction_is_rejected_if_both_kinds_share_a_stored_key() {
     let world = store_with_transactions();
     raw_put(&world, Cf::Default, Key::from_raw(b"locked").as_encoded()).unwrap();
@@ -393,6 +419,39 @@ fn range_deletions_are_rejected_while_an_ingest_is_in_flight() {
     let deletion = delete_raw_range(&world, Cf::Default, range);
     world.run(deletion).unwrap();
     assert!(raw_pairs(&world, Cf::Default, false).is_empty());
+}
+
+#[test]
+fn raw_calls_are_rejected_at_a_replayed_value_until_its_record_has_arrived() {
+    let world = World::new(1);
+    raw_put(&world, Cf::Default, b"raw").unwrap();
+    world.storage.ingest_gate().set_gc_paused(true);
+
+    let stored_key = |ts: u64| Key::from_encoded(version(b"k", ts));
+    world.put(Cf::Default, &stored_key(START_TS), &LONG_VALUE);
+
+    let request = RawScanRequest {
+        limit: usize::MAX,
+        ..RawScanRequest::default()
+    };
+    let scan = world
+        .storage
+        .raw_scan(world.context(), Cf::Default.to_string(), request, tracker());
+    let delete_all = || world.run(delete_raw_range(&world, Cf::Default, KeyRange::default()));
+
+    for result in [world.run(scan).map(drop), delete_all()] {
+        assert!(
+            matches!(result, Err(Error::InvalidRequest(_))),
+            "{result:?}"
+        );
+    }
+
+    let record = Write::new(WriteType::Put, START_TS.into(), None).to_bytes();
+    world.put(Cf::Write, &stored_key(START_TS + 1), &record);
+
+    assert_eq!(raw_pairs(&world, Cf::Default, false).len(), 1);
+    delete_all().unwrap();
+    assert_eq!(txn_get(&world, b"k").unwrap(), LONG_VALUE);
 }
 
 #[test]
