@@ -25,17 +25,17 @@ pub(crate) enum BulkCommand {
     /// Restore a backup, and the incremental backups on top of it
     ///
     /// It creates the keyspaces that the cluster lacks, and matches the others by name. It fails if
-    /// a client writes a restored key meanwhile; stop raw writers first. After an interruption, the
-    /// same command resumes.
+    /// a client writes a restored transactional key meanwhile. Of two writes to a raw key, the
+    /// later one stays. After an interruption, the same command resumes.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
     /// Return a prefix, a range or a keyspace of the running cluster to a past time
     ///
     /// It shows how many keys it will add, change and delete, and asks before it writes. The past
     /// comes from the versions that GC has kept, or else from the running log. It touches no other
-    /// key, and writes in several transactions. It fails if a client writes to the range meanwhile;
-    /// stop raw writers first. After an interruption, repeat it with the timestamp that it has
-    /// shown.
+    /// key, and writes in several transactions. It fails if a client writes a transactional key of
+    /// the range meanwhile. Of two writes to a raw key, the later one stays. After an interruption,
+    /// repeat it with the timestamp that it has shown.
     #[command(after_help = UNDO_EXAMPLES)]
     Undo(UndoArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
