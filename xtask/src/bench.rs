@@ -26,6 +26,10 @@ pub(crate) struct Plan {
     /// rows.
     #[arg(long, conflicts_with_all = ["headline", "quick", "save", "renew"])]
     growth: bool,
+    /// Run careless clients against three servers of 512 MiB instead: each alone, then all at once.
+    /// --only and --list refer to their cases.
+    #[arg(long, conflicts_with_all = ["growth", "headline", "quick", "save", "renew"])]
+    careless: bool,
     /// Multiply each N of the growth test by this.
     #[arg(long, value_name = "FACTOR", requires = "growth")]
     scale: Option<f64>,
@@ -49,7 +53,7 @@ pub(crate) struct Plan {
 
 /// Builds and measures.
 pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
-    if !plan.list && !plan.renew && !plan.growth {
+    if !plan.list && !plan.renew && !plan.growth && !plan.careless {
         install_etcd(machine);
     }
     let programs = match plan.optimized {
@@ -100,6 +104,9 @@ fn arguments(plan: &Plan) -> Vec<String> {
     }
     if plan.growth {
         arguments.push("--growth".to_owned());
+    }
+    if plan.careless {
+        arguments.push("--careless".to_owned());
     }
     if let Some(scale) = plan.scale {
         arguments.extend(["--scale".to_owned(), scale.to_string()]);

@@ -6,6 +6,7 @@
     reason = "benchmarks use real time and real threads; nothing here runs in a simulation"
 )]
 
+pub mod careless;
 mod client;
 pub mod growth;
 mod interrupt;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use bench::careless;
 use bench::growth::{self, ROWS};
 use bench::{Lab, Line, Machine, Progress, Report, SCENARIOS, Settings, Verdict};
 use clap::{Parser, ValueEnum};
@@ -39,6 +40,9 @@ struct Flags {
     /// Run the growth test; --only and --list then refer to its rows
     #[arg(long, conflicts_with_all = ["headline", "renew", "amend"])]
     growth: bool,
+    /// Run the careless clients; --only and --list then refer to their cases
+    #[arg(long, conflicts_with_all = ["growth", "headline", "renew", "amend"])]
+    careless: bool,
     /// Multiply the sizes of the growth test by this
     #[arg(long, value_name = "FACTOR", requires = "growth")]
     scale: Option<f64>,
@@ -98,6 +102,9 @@ fn main() -> ExitCode {
 fn run(flags: Flags) -> anyhow::Result<()> {
     if flags.growth {
         return run_growth_test(&flags);
+    }
+    if flags.careless {
+        return run_careless_clients(&flags);
     }
     if flags.list {
         for scenario in SCENARIOS {
@@ -210,6 +217,46 @@ fn run_growth_test(flags: &Flags) -> anyhow::Result<()> {
     }
 
     println!("\n{}", growth::table(&results));
+    anyhow::ensure!(failures.is_empty(), "\n{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Prints the figures of the selected cases. Fails if one of them has missed a goal.
+fn run_careless_clients(flags: &Flags) -> anyhow::Result<()> {
+    let mut groups = careless::groups();
+
+    if flags.list {
+        for group in groups {
+            println!("{}", group.name);
+        }
+        return Ok(());
+    }
+
+    for name in &flags.only {
+        let is_known = groups.iter().any(|group| group.name == *name);
+        anyhow::ensure!(is_known, "there is no case {name}; --list prints them");
+    }
+    groups.retain(|group| flags.only.is_empty() || flags.only.contains(&group.name));
+
+    bench::kill_children_on_signal().context("failed to install signal handlers")?;
+    let progress = Progress::of_stderr();
+
+    let mut failures = Vec::new();
+    for group in groups {
+        let problems = match group.run(progress) {
+            Ok(trial) => {
+                println!("{trial}\n");
+                trial.problems()
+            }
+            // Continue with the other cases.
+            Err(error) => vec![format!("{error:#}")],
+        };
+
+        for problem in problems {
+            failures.push(format!("{}: {problem}", group.name));
+        }
+    }
+
     anyhow::ensure!(failures.is_empty(), "\n{}", failures.join("\n"));
     Ok(())
 }

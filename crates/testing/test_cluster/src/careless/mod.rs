@@ -1,8 +1,9 @@
 //! Careless clients: ordinary requests, in numbers or sizes that could take a server down.
 //!
 //! A [`Case`] checks only what its own client sees: the cluster must serve it, or quickly reject it
-//! with an error that names a limit. The caller checks the servers and their other clients.
+//! with an error that names a limit. A [`Trial`] checks the servers and their other clients.
 
+mod bystander;
 mod etcd;
 mod http_api;
 mod import;
@@ -11,6 +12,7 @@ mod outcome;
 mod region;
 mod store;
 mod target;
+mod trial;
 
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 pub use outcome::Outcome;
 pub use region::{KeyKind, Region, StoreRequest};
 pub use target::Target;
+pub use trial::Trial;
 
 const MIB: usize = 1 << 20;
 
@@ -69,6 +72,30 @@ pub enum Case {
     /// One uncompressed raw put with a value of this many MiB.
     LargeRawPut,
 }
+
+/// Each case, with a size that takes a server without limits down, or far beyond its memory, or
+/// stalls it.
+pub const HARMFUL_SIZES: &[(Case, usize)] = &[
+    (Case::LargeEtcdPut, 10),
+    (Case::ConcurrentEtcdPuts, 40),
+    (Case::EtcdPrefixDeletion, 80_000),
+    (Case::EtcdLeaseExpiry, 2_500),
+    (Case::EtcdDeletionBesideWatchers, 50_000),
+    (Case::EtcdPages, 50_000),
+    (Case::EtcdRangeTransaction, 50_000),
+    (Case::UnreadEtcdLists, 150),
+    (Case::ManySplitKeys, 900),
+    (Case::LongSplitKeys, 4_000),
+    (Case::JournalTrims, 15_000),
+    (Case::CompressedEtcdPut, 400),
+    (Case::CompressedRawPut, 300),
+    (Case::UnreadGets, 16),
+    (Case::SharedLocks, 1_000),
+    (Case::LockWaiters, 2_000),
+    (Case::UnreadEscapedResponses, 5),
+    (Case::UnreadWatches, 32),
+    (Case::LongImportLine, 200),
+];
 
 impl Case {
     /// Writes the data that the case needs. These requests are harmless, and must be served.

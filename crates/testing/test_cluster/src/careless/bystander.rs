@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use client::Client;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -24,15 +24,27 @@ pub(super) struct Requests {
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) timestamps: Requests,
-    pub(super) raw: Requests,
-    pub(super) transactions: Requests,
-    pub(super) http: Requests,
+    raw: Requests,
+    transactions: Requests,
+    http: Requests,
+}
+
+impl Report {
+    /// Returns each kind of request with its name.
+    pub(super) fn kinds(&self) -> [(&'static str, &Requests); 4] {
+        [
+            ("timestamps", &self.timestamps),
+            ("raw puts and gets", &self.raw),
+            ("transactions", &self.transactions),
+            ("HTTP puts and gets", &self.http),
+        ]
+    }
 }
 
 /// The running client. It stops when this is dropped.
 pub(super) struct Bystander {
     stop: watch::Sender<()>,
-    thread: JoinHandle<Report>,
+    thread: JoinHandle<anyhow::Result<Report>>,
 }
 
 impl Bystander {
@@ -40,32 +52,37 @@ impl Bystander {
     ///
     /// The client has a thread of its own, because a careless client blocks its thread while it
     /// encodes a large message. That time must not count as a wait for the cluster.
-    pub(super) async fn start(pd_endpoints: String, api: SocketAddr) -> Bystander {
+    pub(super) async fn start(pd_endpoints: String, api: SocketAddr) -> anyhow::Result<Bystander> {
         let (stop, stopped) = watch::channel(());
         let (connected, until_connected) = oneshot::channel();
 
         let thread = spawn_blocking(move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
-            let runtime = builder.enable_all().build().unwrap();
+            let runtime = builder.enable_all().build()?;
 
             runtime.block_on(async {
-                let client = Client::connect(&pd_endpoints).await.unwrap();
-                client.timestamp().await.unwrap();
-                connected.send(()).unwrap();
+                let client = Client::connect(&pd_endpoints).await?;
+                client.timestamp().await?;
 
-                send_requests(&client, api, &stopped).await
+                // The receiver is gone only if the caller no longer waits for the start.
+                let _ = connected.send(());
+
+                Ok(send_requests(&client, api, &stopped).await)
             })
         });
 
-        until_connected.await.unwrap();
-        Bystander { stop, thread }
+        if until_connected.await.is_err() {
+            let error = thread.await?.err().context("the bystander has ended")?;
+            return Err(error.context("connect the bystander"));
+        }
+        Ok(Bystander { stop, thread })
     }
 
     /// Waits for the requests in flight, and for one more of each kind.
-    pub(super) async fn stop(self) -> Report {
+    pub(super) async fn stop(self) -> anyhow::Result<Report> {
         drop(self.stop);
 
-        self.thread.await.unwrap()
+        self.thread.await?
     }
 }
 
@@ -143,10 +160,10 @@ async fn put_and_get_by_http(api: SocketAddr, round: usize) -> anyhow::Result<()
     let path = "/v1/kv/bystander/http";
     let value = round.to_string();
 
-    let put = test_cluster::request(api, "PUT", path, &[], value.as_bytes()).await?;
+    let put = crate::request(api, "PUT", path, &[], value.as_bytes()).await?;
     ensure!(put.status == 200, "{} {}", put.status, put.body);
 
-    let get = test_cluster::get(api, path).await?;
+    let get = crate::get(api, path).await?;
     ensure!(get.body == value, "{} {}", get.status, get.body);
     Ok(())
 }
