@@ -13,6 +13,9 @@ use runtime::Clock;
 use crate::PeerNames;
 use crate::material::Material;
 
+/// OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`.
+const NOT_YET_VALID: i32 = 9;
+
 /// The certificates that a client has presented.
 #[derive(Clone)]
 pub(super) struct Chain {
@@ -43,6 +46,8 @@ impl Chain {
 
         match verdict {
             Ok(Ok(())) => Ok(()),
+            // The handshake has accepted the certificate, so this server's clock has jumped back.
+            Ok(Err(invalid)) if invalid.as_raw() == NOT_YET_VALID => Ok(()),
             Ok(Err(invalid)) => Err(invalid.to_string()),
             Err(error) => Err(error.to_string()),
         }

@@ -37,6 +37,7 @@ fn size_of(case: Case) -> usize {
 #[test_case(Case::UnreadEscapedResponses; "unread escaped responses")]
 #[test_case(Case::UnreadWatches; "unread watches")]
 #[test_case(Case::LongImportLine; "long import line")]
+#[test_case(Case::LargeRawPut; "large raw put")]
 #[tokio::test]
 async fn cluster_bears(case: Case) {
     let trial = Trial::run(&[(case, size_of(case))]).await.unwrap();

@@ -95,6 +95,7 @@ pub const HARMFUL_SIZES: &[(Case, usize)] = &[
     (Case::UnreadEscapedResponses, 5),
     (Case::UnreadWatches, 32),
     (Case::LongImportLine, 200),
+    (Case::LargeRawPut, 120),
 ];
 
 impl Case {
