@@ -152,6 +152,7 @@ mod tests {
             only: vec!["counts".to_owned(), "txn".to_owned()],
             headline: false,
             growth: false,
+            careless: false,
             scale: None,
             quick: true,
             optimized: false,

@@ -14,7 +14,8 @@ use security::GrpcWatch;
 use crate::authority::{Authority, Dir};
 use crate::echo::{Echo, EchoClient, exchange};
 
-/// Unix times in seconds, in 2030 and 2103. The test CA's certificates expire in 2100.
+/// Unix times in seconds, in 1970, 2030 and 2103. The test CA's certificates expire in 2100.
+const BEFORE_ISSUE: i64 = 86_400;
 const WHILE_VALID: i64 = 1_900_000_000;
 const AFTER_EXPIRY: i64 = 4_200_000_000;
 
@@ -97,6 +98,19 @@ fn stream_ends_when_its_certificate_expires() {
     port.run_next_check();
 
     block_on(exchange(&mut stream, b"expired")).unwrap_err();
+}
+
+#[test]
+fn stream_stays_when_the_clock_jumps_back() {
+    let mut port = Port::new();
+    let client = port.client_of(&port.new_authority);
+    let mut stream = client.open();
+    block_on(exchange(&mut stream, b"first")).unwrap();
+
+    port.set_time(BEFORE_ISSUE);
+    port.run_next_check();
+
+    block_on(exchange(&mut stream, b"second")).unwrap();
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Bystander {
                 // The receiver is gone only if the caller no longer waits for the start.
                 let _ = connected.send(());
 
-                Ok(send_requests(&client, api, &stopped).await)
+                anyhow::Ok(send_requests(&client, api, &stopped).await)
             })
         });
 
