@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_control::StoreControl;
+use cluster_control::store_warnings::StoreWarnings;
 use engine_traits::KvEngine;
 use futures::future::join_all;
 use kvproto::metapb::{Region, Store};
@@ -252,6 +253,19 @@ impl PdInstance {
     pub fn stores(&self) -> Vec<Store> {
         let all = |state: &PdState| state.stores().iter().map(|it| it.store.clone()).collect();
         self.service.shared.cluster.read(all)
+    }
+
+    /// Returns the stores whose server keeps PD metadata that the group has lost. Such a server is
+    /// no longer a member, and accepts no invitation.
+    pub fn stores_with_lost_pd_writes(&self) -> BTreeSet<u64> {
+        self.service.shared.cluster.read(|state| {
+            state
+                .stores()
+                .iter()
+                .filter(|info| StoreWarnings::of(&info.stats).keeps_lost_pd_writes)
+                .map(|info| info.store.get_id())
+                .collect()
+        })
     }
 
     /// Starts to decommission a store, as `DELETE /pd/api/v1/store/{id}` does.

@@ -112,7 +112,11 @@ impl PdInstance {
                     return;
                 }
             }
-            on_reported();
+
+            // A member that has stopped leading ends the gate's wait without any report.
+            if !shared.stop.is_triggered() {
+                on_reported();
+            }
         };
         drop(self.service.shared.runtime.spawner.spawn(waiting));
     }

@@ -34,9 +34,7 @@ pub(crate) fn is_marked(engine: &impl KvEngine) -> Result<bool> {
 /// durable.
 pub(crate) fn set_aside(engine: &impl KvEngine, dir: &Path, data_files: &DataFiles) -> Result<()> {
     // A crash may have interrupted an earlier attempt.
-    let mut batch = engine.write_batch();
-    delete_copy(&mut batch);
-    engine.write(batch, &WriteOptions::default())?;
+    discard_copy(engine)?;
 
     directory::copy(engine, OUTER, KEPT)?;
     force::apply_log(engine, dir, data_files, KEPT)?;
@@ -57,6 +55,14 @@ pub(crate) fn is_kept(engine: &impl KvEngine) -> Result<bool> {
     let has_copy = engine.get(Cf::Default, KEPT)?.is_some();
 
     Ok(has_copy && directory::is_new(engine)?)
+}
+
+/// Deletes the copy, if there is one. The next synced write makes that durable.
+pub(crate) fn discard_copy(engine: &impl KvEngine) -> Result<()> {
+    let mut batch = engine.write_batch();
+    delete_copy(&mut batch);
+
+    Ok(engine.write(batch, &WriteOptions::default())?)
 }
 
 /// Adds the deletion of the copy to `batch`.

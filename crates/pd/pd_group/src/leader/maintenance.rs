@@ -1,6 +1,7 @@
 //! The PD leader's periodic work on its group: it probes the members, updates their records, and
 //! makes the changes that `reconcile` decides.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,12 +38,20 @@ fn is_up(stores: &[Store], store_id: u64) -> bool {
     stores.any(|it| it.get_id() == store_id && it.get_state() == StoreState::Up)
 }
 
-fn is_leaving(stores: &[Store], member: &Record) -> bool {
-    let host = MemberHost::of(member);
-    let store = stores
+/// Returns the stores whose servers are to have no member: those that are being removed or are
+/// gone, and those that keep lost writes of PD.
+fn retired_hosts(instance: &PdInstance, stores: &[Store]) -> BTreeSet<u64> {
+    let removed = stores
         .iter()
-        .find(|it| Some(it.get_id()) == host.map(|it| it.store_id));
-    store.is_some_and(|it| it.get_state() != StoreState::Up)
+        .filter(|store| store.get_state() != StoreState::Up);
+
+    let mut store_ids = instance.stores_with_lost_pd_writes();
+    store_ids.extend(removed.map(Store::get_id));
+    store_ids
+}
+
+fn is_leaving(retired_hosts: &BTreeSet<u64>, member: &Record) -> bool {
+    MemberHost::of(member).is_some_and(|host| retired_hosts.contains(&host.store_id))
 }
 
 fn is_healthy(health: &MemberHealth) -> bool {
@@ -65,7 +74,11 @@ pub(crate) fn has_room(
     max: usize,
 ) -> bool {
     let stores = instance.stores();
-    let staying = members.iter().filter(|it| !is_leaving(&stores, it));
+    let retired = retired_hosts(instance, &stores);
+
+    let staying = members
+        .iter()
+        .filter(|member| !is_leaving(&retired, member));
     let others = staying.filter(|it| MemberHost::of(it) != Some(MemberHost { store_id }));
     is_up(&stores, store_id) && others.count() < members_wanted(&stores, max)
 }
@@ -160,6 +173,7 @@ impl<E: KvEngine> Leader<E> {
         }
 
         let (stores, keys) = (instance.stores(), instance.location_labels());
+        let retired = retired_hosts(instance, &stores);
         let priorities = instance.leader_priorities();
         let located = |store: &Store| -> (u64, Location) {
             let value = |key: &String| {
@@ -179,7 +193,7 @@ impl<E: KvEngine> Leader<E> {
                 is_voter: health.is_voter,
                 is_healthy: is_healthy(health),
                 is_unsteady: history.is_unsteady(id, probed_at),
-                is_leaving: is_lost || is_leaving(&stores, &health.member),
+                is_leaving: is_lost || is_leaving(&retired, &health.member),
                 is_low_on_space: self.roster.is_low_on_space(id),
                 priority: priorities.get(&id).copied().unwrap_or(0),
                 host: stores
@@ -195,6 +209,7 @@ impl<E: KvEngine> Leader<E> {
         let spare = stores.iter().filter(|store| {
             waits
                 && Condition::of(store, now) == Condition::Up
+                && !retired.contains(&store.get_id())
                 && StoreProfile::of(store).is_some_and(|it| it.can_host_pd)
                 && probed
                     .iter()

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use pd::{Backend, Error, PdConfig, PdInstance, Port, Result, member_info};
 use pd_etcd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use runtime::{Instant, Runtime, Shutdown};
+use security::Gate;
 use tokio::sync::{Notify, watch};
 
 use crate::channels::{Channels, address};
@@ -342,6 +343,9 @@ impl<E: KvEngine> Running<E> {
                     if reason == Rejection::LostWrites || lost_writes::is_marked(&engine)? {
                         let options = &self.options;
                         lost_writes::set_aside(&engine, &options.folder, &options.data_files)?;
+                    } else if directory::identity(&engine)?.is_some() {
+                        // After a downgrade, a server with such a copy may have joined again.
+                        lost_writes::discard_copy(&engine)?;
                     }
 
                     tracing::info!(%reason, "continuing without a PD member");
@@ -504,6 +508,10 @@ impl<E: KvEngine> Running<E> {
     }
 
     fn follow(&self, roster: &Arc<Roster<E>>) -> Result<()> {
+        // Stores confirm the access policy only to a leader, and `tikv-ctl recover` must reach a
+        // member that has lost its quorum. Its next term as the leader waits again.
+        Gate::of(&self.options.config.security).confirm_policy();
+
         let follower = Follower {
             roster: Arc::clone(roster),
             channels: Arc::clone(&self.local.channels),

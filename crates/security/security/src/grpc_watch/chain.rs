@@ -13,7 +13,7 @@ use runtime::Clock;
 use crate::PeerNames;
 use crate::material::Material;
 
-/// OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`.
+/// OpenSSL's code for a certificate that is not yet valid.
 const NOT_YET_VALID: i32 = 9;
 
 /// The certificates that a client has presented.
