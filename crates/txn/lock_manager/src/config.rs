@@ -20,7 +20,9 @@ const WAIT_MEMORY_MIN: ReadableSize = ReadableSize::kb(64);
 pub struct Config {
     /// Maximum time that a request waits for a lock before it fails with the lock's holder; also
     /// the wait of a request that sets no timeout. The client then checks whether the holder is
-    /// alive, and retries. Lower it if transactions often crash while they hold locks.
+    /// alive, and retries. In a long queue the time counts from the last change of the holder, up
+    /// to 10 s in all, if the request allows that. Lower it if transactions often crash while they
+    /// hold locks.
     #[serde(deserialize_with = "duration_or_millis")]
     pub wait_for_lock_timeout: ReadableDuration,
     /// When a lock is released, the oldest waiting transaction is woken first; the others are woken

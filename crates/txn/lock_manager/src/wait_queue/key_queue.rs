@@ -35,6 +35,11 @@ const IMMEDIATE_EDGES_MAX: usize = 64;
 const DELAY_PER_EDGE: Duration = Duration::from_micros(100);
 const EDGES_DELAY_MAX: Duration = Duration::from_millis(250);
 
+/// The waiters of a queue from which their timeouts are postponed while the lock changes hands. A
+/// client notices the cancellation of its statement only between two requests, so the waiters of a
+/// shorter queue, whose retries cost little, time out as they have asked.
+const LONG_QUEUE_WAITERS: usize = 64;
+
 /// A transaction whose request was woken to retry, and that has not retried yet.
 #[derive(Clone, Copy, Debug)]
 struct Woken {
@@ -164,6 +169,30 @@ impl<T> KeyQueue<T> {
     /// When the lock last changed, if that was after `since`.
     pub(super) fn changed_since(&self, since: Instant) -> Option<Instant> {
         self.changed.filter(|changed| *changed > since)
+    }
+
+    /// Lets a waiter of a long queue stay until the current holder has had the lock for `timeout`.
+    /// Returns its new timeout, or `None` if that would not be after `now`.
+    pub(super) fn postpone_timeout(
+        &mut self,
+        now: Instant,
+        place: Place,
+        timeout: Duration,
+    ) -> Option<Instant> {
+        if self.waiters.len() < LONG_QUEUE_WAITERS {
+            return None;
+        }
+
+        let changed_at = self.changed?;
+        let wait = self.waiters.get_mut(place)?;
+
+        let until = wait.until_max.min(changed_at + timeout);
+        if until <= now {
+            return None;
+        }
+
+        wait.until = until;
+        Some(until)
     }
 
     pub(super) fn push(&mut self, number: u64, mut wait: Wait<T>, effects: &mut Effects<T>) {

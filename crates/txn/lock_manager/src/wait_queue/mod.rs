@@ -27,6 +27,10 @@
 //! 7. *A long queue defers its edges.* To replace them for each holder would make the cost of
 //!    serving the queue quadratic. So they are reported only when one holder has kept the lock for
 //!    a while. No deadlock is missed, because a deadlocked holder keeps its lock.
+//! 8. *A long queue that moves keeps its waiters.* A timeout lets the client check whether the
+//!    holder is alive. If all waiters did that again and again, their retries would make the cost
+//!    quadratic too. So a waiter stays until one holder has kept the lock for the whole timeout,
+//!    which is also how long its edge to that holder lasts in the detector.
 //!
 //! Must never: run the owner's code, or use more bytes than its limit.
 
@@ -48,6 +52,7 @@ use txn_types::{Key, TimeStamp};
 
 pub use holder::Holder;
 use key_queue::{KeyQueue, TimedKey};
+use waiters::Place;
 
 use crate::{ReleasedLock, WaitFor};
 
@@ -77,6 +82,8 @@ pub struct Wait<T> {
     pub since: Instant,
     /// When it times out.
     pub until: Instant,
+    /// How far a long queue may postpone `until` while the lock changes hands.
+    pub until_max: Instant,
     /// The client's resource group tag, which is returned in a deadlock report.
     pub tag: Arc<[u8]>,
     /// Bytes of the payload on the heap.
@@ -123,11 +130,13 @@ impl<T> Default for Effects<T> {
     }
 }
 
-/// The wake-up delay and the memory limit of the queues.
+/// The times and the memory limit of the queues.
 #[derive(Clone, Copy, Debug)]
 pub struct WaitLimits {
     /// The delay from a release to the wake-up of the remaining waiters in retry mode.
     pub wake_up_delay: Duration,
+    /// How long the waiters of a long queue wait for one holder.
+    pub wait_timeout: Duration,
     /// Maximum bytes of all waiting requests.
     pub max_bytes: usize,
 }
@@ -140,8 +149,7 @@ const QUEUE_BYTES: usize = 512;
 /// in two ordered maps, which are half empty when times and timestamps only grow.
 /// `cargo xtask bench` measures the actual size.
 const fn waiter_bytes_of<T>() -> usize {
-    const PLACES: usize =
-        size_of::<(waiters::Place, usize)>() + size_of::<((Instant, u64), Timed)>();
+    const PLACES: usize = size_of::<(Place, usize)>() + size_of::<((Instant, u64), Timed)>();
     size_of::<Wait<T>>() + 2 * PLACES
 }
 
@@ -452,7 +460,15 @@ impl<T> WaitQueues<T> {
             }
             match entry.remove() {
                 Timed::Waiter(key, start_ts) => {
-                    self.time_out(&key, (start_ts, number), &mut effects);
+                    let place = (start_ts, number);
+
+                    match self.postpone_timeout(now, &key, place) {
+                        Some(until) => {
+                            let timed = Timed::Waiter(key, start_ts);
+                            self.timed.insert((until, number), timed);
+                        }
+                        None => self.time_out(&key, place, &mut effects),
+                    }
                 }
                 Timed::Delayed(key) => self.wake_delayed(now, &key, &mut effects),
                 Timed::Edges(key) => {
@@ -496,7 +512,14 @@ impl<T> WaitQueues<T> {
         waits
     }
 
-    fn time_out(&mut self, key: &Arc<Key>, place: (TimeStamp, u64), effects: &mut Effects<T>) {
+    /// Returns the new timeout of a waiter whose timeout is due, if it is to stay.
+    fn postpone_timeout(&mut self, now: Instant, key: &Key, place: Place) -> Option<Instant> {
+        let queue = self.keys.get_mut(key)?;
+
+        queue.postpone_timeout(now, place, self.limits.wait_timeout)
+    }
+
+    fn time_out(&mut self, key: &Arc<Key>, place: Place, effects: &mut Effects<T>) {
         let Some(queue) = self.keys.get_mut(key) else {
             return;
         };

@@ -45,6 +45,7 @@ impl World {
         World {
             queues: WaitQueues::new(WaitLimits {
                 wake_up_delay: DELAY,
+                wait_timeout: Duration::from_secs(1),
                 max_bytes,
             }),
             time: VirtualClock::new(),
@@ -74,6 +75,7 @@ impl World {
             overtaken: false,
             since: now,
             until: now + Duration::from_secs(1),
+            until_max: now + Duration::from_secs(1),
             tag: Arc::from([]),
             payload_bytes: 8,
             payload: start_ts,
@@ -391,6 +393,7 @@ fn one_hundred_thousand_wait_on_one_key_in_bounded_memory() {
     assert!(each <= 400, "{each} bytes for a waiter");
     let limits = WaitLimits {
         wake_up_delay: DELAY,
+        wait_timeout: Duration::from_secs(1),
         max_bytes: world.queues.bytes(),
     };
     world.queues.set_limits(limits);

@@ -34,6 +34,17 @@ impl<T> Waiters<T> {
         self.first.is_none()
     }
 
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.first.is_some()) + self.rest.len()
+    }
+
+    pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut Wait<T>> {
+        match &mut self.first {
+            Some((first, wait)) if *first == place => Some(wait),
+            _ => self.rest.get_mut(&place).map(Box::as_mut),
+        }
+    }
+
     pub(super) fn first(&self) -> Option<(Place, &Wait<T>)> {
         self.first.as_ref().map(|(place, wait)| (*place, &**wait))
     }

@@ -82,6 +82,8 @@ pub(super) struct Attempt {
 pub(super) struct WaitPeriod {
     pub(super) since: Instant,
     pub(super) until: Instant,
+    /// The latest end, in a long queue whose lock keeps changing hands.
+    pub(super) until_max: Instant,
 }
 
 /// The state in which an attempt leaves its key.
@@ -500,10 +502,17 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     /// Returns the period of a blocked request's wait, or `None` if it must not wait.
     fn wait_period(&self, attempt: &Attempt, now: Instant) -> Option<WaitPeriod> {
         let period = attempt.waiting.or_else(|| {
-            let timeout_at = now + self.shared.waits.timeout(attempt.request.wait_timeout)?;
-            let deadline = attempt.deadline.at();
-            let until = deadline.map_or(timeout_at, |deadline| timeout_at.min(deadline));
-            Some(WaitPeriod { since: now, until })
+            let timeouts = self.shared.waits.timeouts(attempt.request.wait_timeout)?;
+
+            let end_of = |timeout: Duration| match attempt.deadline.at() {
+                Some(deadline) => deadline.min(now + timeout),
+                None => now + timeout,
+            };
+            Some(WaitPeriod {
+                since: now,
+                until: end_of(timeouts.usual),
+                until_max: end_of(timeouts.in_moving_queue),
+            })
         });
         period.filter(|period| period.until > now)
     }
@@ -583,6 +592,7 @@ fn wait_of(attempt: Attempt, period: WaitPeriod) -> Wait<Parked> {
         overtaken: false,
         since: period.since,
         until: period.until,
+        until_max: period.until_max,
         tag: tag(request.ctx.get_resource_group_tag()),
         payload_bytes: PARKED_BYTES + message.len(),
         payload: Parked {

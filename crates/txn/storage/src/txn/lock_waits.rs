@@ -95,6 +95,16 @@ pub(super) struct Parked {
 /// Memory overhead of a parked request besides itself and its message: the response channel.
 pub(super) const PARKED_BYTES: usize = 96;
 
+/// The longest wait in a long queue that moves. client-go gives up on a lock request after 20 s.
+const MOVING_QUEUE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long a request waits for a lock.
+pub(super) struct WaitTimeouts {
+    pub(super) usual: Duration,
+    /// In a long queue whose lock keeps changing hands.
+    pub(super) in_moving_queue: Duration,
+}
+
 struct State {
     queues: WaitQueues<Parked>,
     /// When the most recently started timer task fires.
@@ -144,6 +154,7 @@ pub(super) struct LockWaits {
 fn limits(config: &lock_manager::Config) -> WaitLimits {
     WaitLimits {
         wake_up_delay: config.wake_up_delay_duration.0,
+        wait_timeout: config.wait_for_lock_timeout.0,
         max_bytes: usize::try_from(config.wait_memory_limit.0).unwrap_or(usize::MAX),
     }
 }
@@ -191,14 +202,19 @@ impl LockWaits {
     }
 
     /// How long a request that asks for `wait_timeout` milliseconds waits; `None` when it does not.
-    pub(super) fn timeout(&self, wait_timeout: i64) -> Option<Duration> {
-        let longest = self.wait_timeout_ms.load(Ordering::Relaxed);
-        let millis = match u64::try_from(wait_timeout) {
-            Ok(0) => longest,
-            Ok(requested) => requested.min(longest),
-            Err(_) => return None,
+    pub(super) fn timeouts(&self, wait_timeout: i64) -> Option<WaitTimeouts> {
+        let configured = Duration::from_millis(self.wait_timeout_ms.load(Ordering::Relaxed));
+
+        // A client that names no timeout may give up on its call soon after the configured one.
+        let requested = match u64::try_from(wait_timeout).ok()? {
+            0 => configured,
+            millis => Duration::from_millis(millis),
         };
-        Some(Duration::from_millis(millis))
+
+        Some(WaitTimeouts {
+            usual: requested.min(configured),
+            in_moving_queue: requested.min(configured.max(MOVING_QUEUE_WAIT_MAX)),
+        })
     }
 
     /// Whether no key has a waiter or an expected retry. A release under a latch sees every request

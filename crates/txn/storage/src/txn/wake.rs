@@ -95,6 +95,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         let Wait {
             since,
             until,
+            until_max,
             payload,
             ..
         } = waiter.wait;
@@ -116,7 +117,11 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             request: Box::new(request),
             responder: payload.responder,
             deadline: payload.deadline,
-            waiting: Some(WaitPeriod { since, until }),
+            waiting: Some(WaitPeriod {
+                since,
+                until,
+                until_max,
+            }),
             departures: 0,
             tracker: payload.tracker,
         };

@@ -48,6 +48,58 @@ fn reports_to_the_detector_are_linear_in_the_waiters() {
     assert_eq!(world.queues.next_deadline(), None);
 }
 
+/// Queues requests that time out after 1 s, and are willing to wait for 3 s.
+fn patient_queue(waiter_count: u64) -> World {
+    let mut world = World::new(usize::MAX);
+
+    for start_ts in FIRST_WAITER..FIRST_WAITER + waiter_count {
+        let mut wait = world.wait(start_ts, WakeUpMode::Resume);
+        wait.until = wait.since + Duration::from_secs(1);
+        wait.until_max = wait.since + Duration::from_secs(3);
+        drop(world.enqueue("k", wait));
+    }
+    world
+}
+
+/// Lets `millis` pass, and returns the number of waiters that have timed out.
+fn timeouts_within(world: &mut World, millis: u64) -> usize {
+    world.advance(Duration::from_millis(millis)).timed_out.len()
+}
+
+#[test]
+fn long_queue_times_out_once_one_holder_has_kept_the_lock() {
+    let mut world = patient_queue(100);
+
+    assert_eq!(timeouts_within(&mut world, 900), 0);
+    world.acquire(7, "k");
+
+    assert_eq!(timeouts_within(&mut world, 999), 0);
+    assert_eq!(timeouts_within(&mut world, 1), 100);
+}
+
+#[test]
+fn long_queue_that_moves_times_out_when_its_clients_want() {
+    let mut world = patient_queue(100);
+
+    for holder in [6, 7, 8] {
+        assert_eq!(timeouts_within(&mut world, 900), 0);
+        world.acquire(holder, "k");
+    }
+
+    assert_eq!(timeouts_within(&mut world, 299), 0);
+    assert_eq!(timeouts_within(&mut world, 1), 100);
+}
+
+#[test]
+fn short_queue_that_moves_times_out_as_usual() {
+    let mut world = patient_queue(10);
+
+    assert_eq!(timeouts_within(&mut world, 900), 0);
+    world.acquire(7, "k");
+
+    assert_eq!(timeouts_within(&mut world, 100), 10);
+}
+
 #[test]
 fn deferred_edges_are_reported_if_the_holder_keeps_the_lock() {
     let mut world = long_queue(WakeUpMode::Resume);
