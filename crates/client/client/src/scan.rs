@@ -101,6 +101,19 @@ fn next_page_pairs(pairs: usize, bytes: usize) -> usize {
     (pairs / excess_factor).max(1)
 }
 
+/// Returns the part of `range` that a scan passes before it reaches `key`, unless that is empty.
+fn part_before(range: &KeyRange, key: &[u8], direction: Direction) -> Option<KeyRange> {
+    if !range.contains(key) {
+        return None;
+    }
+
+    let part = match direction {
+        Direction::Forward => KeyRange::new(&range.start, key),
+        Direction::Reverse => KeyRange::new(&successor(key), &range.end),
+    };
+    (part.start != part.end).then_some(part)
+}
+
 struct Pager<'a> {
     source: Source<'a>,
     /// The request keys that no page has covered yet.
@@ -155,7 +168,8 @@ impl<'a> Pager<'a> {
             let mut covered = router.part_in(unread, &route);
             let limit = self.page_pairs.min(self.pairs_wanted);
 
-            let pairs = match self.request(&route, &covered, limit, &mut attempts).await? {
+            let sent = self.request(&route, &mut covered, limit, &mut attempts);
+            let pairs = match sent.await? {
                 Sent::Served(pairs) => pairs,
                 Sent::Retry => continue,
                 Sent::TooLarge(_) if limit > 1 => {
@@ -184,10 +198,11 @@ impl<'a> Pager<'a> {
         }
     }
 
+    /// Requests the first pairs of `range`. If the page ends at a lock, so does `range` afterwards.
     async fn request(
         &mut self,
         route: &Arc<Route>,
-        range: &KeyRange,
+        range: &mut KeyRange,
         limit: usize,
         attempts: &mut Attempts<'_>,
     ) -> Result<Sent<Vec<KvPair>>> {
@@ -227,20 +242,38 @@ impl<'a> Pager<'a> {
         request.set_reverse(is_reverse);
         request.set_version(reader.snapshot.timestamp().into_inner());
 
-        let mut sent = router.send(route, request, attempts).await?;
-        if let Sent::Served(response) = &mut sent {
-            let pairs: &mut [KvPair] = match &reader.snapshot.passed_locks {
-                Some(passed_locks) if passed_locks.collect(&mut response.pairs) => &mut [],
-                _ => &mut response.pairs,
-            };
+        let mut response = match router.send(route, request, attempts).await? {
+            Sent::Served(response) => response,
+            other => return Ok(other.map(|_| Vec::new())),
+        };
 
-            let locks = locks_in(response.error.take(), pairs)?;
-            if !locks.is_empty() {
-                reader.resolve_or_wait(locks, attempts).await?;
-                return Ok(Sent::Retry);
-            }
-        }
-        Ok(sent.map(|response| response.pairs.into_vec()))
+        // An error of the whole response says nothing about the keys before it.
+        let has_pairs = !response.has_error();
+        let unlocked_pairs = response.pairs.iter().take_while(|pair| !pair.has_error());
+        let unlocked_count = unlocked_pairs.count();
+
+        let pairs: &mut [KvPair] = match &reader.snapshot.passed_locks {
+            Some(passed_locks) if passed_locks.collect(&mut response.pairs) => &mut [],
+            _ => &mut response.pairs,
+        };
+        let locks = locks_in(response.error.take(), pairs)?;
+        let Some(first_lock) = locks.first() else {
+            return Ok(Sent::Served(response.pairs.into_vec()));
+        };
+
+        let unlocked_range = part_before(range, &first_lock.key, self.direction);
+        reader.resolve_or_wait(locks, attempts).await?;
+
+        // The next request starts at the lock. If it started here again, a scan through many
+        // abandoned transactions would read their rollbacks again and again, and back off longer
+        // each time.
+        let Some(unlocked_range) = unlocked_range.filter(|_| has_pairs) else {
+            return Ok(Sent::Retry);
+        };
+
+        *range = unlocked_range;
+        response.pairs.truncate(unlocked_count);
+        Ok(Sent::Served(response.pairs.into_vec()))
     }
 
     /// Returns what is left of `unread` after a page.

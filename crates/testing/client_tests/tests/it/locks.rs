@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, Request, Transaction, TransactionOptions};
+use client::{Client, Error, Pair, Request, Scan, Transaction, TransactionOptions};
 use futures::future::{join, join_all};
 use futures::{FutureExt as _, TryStreamExt as _};
 use test_case::test_case;
@@ -325,4 +325,56 @@ fn snapshot_in_the_future_is_rejected() {
 
     let result = world.run(world.client().snapshot_at(soon));
     assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
+}
+
+#[test_case(false; "forward")]
+#[test_case(true; "reverse")]
+fn scan_gets_through_many_abandoned_transactions(is_reverse: bool) {
+    const TRANSACTIONS: usize = 100;
+    const KEYS_OF_EACH: usize = 64;
+
+    let world = World::new(1, &["m"]);
+    let reader = world.client();
+
+    // A committed key lies before the keys of each transaction.
+    let mut committed = Vec::from_iter((0..TRANSACTIONS).map(|number| format!("k{number:03}")));
+    let keys = Vec::from_iter(committed.iter().map(String::as_str));
+    world.run(put_all(&world.client(), &keys, "committed"));
+
+    for prefix in committed.clone() {
+        let crashing = world.client_with(|request| match request {
+            Request::Prewrite(_) => Delivery::Served,
+            _ => Delivery::Hangs,
+        });
+
+        let commit = async move {
+            let options = TransactionOptions::optimistic().without_async_commit();
+            let mut transaction = crashing.begin_with(options).await?;
+
+            for number in 0..KEYS_OF_EACH {
+                transaction.put(format!("{prefix}/{number}"), "v").await?;
+            }
+
+            // A key in the other region rules out a commit in one phase.
+            transaction.put(format!("z{prefix}"), "v").await?;
+            transaction.commit().await
+        };
+        drop(world.stepper.runtime().spawner.spawn(commit));
+    }
+    world.run(world.sleep(2 * LOCK_TTL));
+    assert_eq!(world.locks(), TRANSACTIONS * (KEYS_OF_EACH + 1));
+
+    let mut scan = Scan::prefix("k");
+    if is_reverse {
+        scan = scan.reverse();
+        committed.reverse();
+    }
+
+    let snapshot = world.run(reader.snapshot()).unwrap();
+    let (pairs, took) = world.timed(snapshot.scan(scan).try_collect::<Vec<Pair>>());
+
+    let found = pairs.unwrap().into_iter().map(|(key, _)| key);
+    assert!(found.eq(committed.into_iter().map(String::into_bytes)));
+    assert!(took < 3 * SECOND, "{took:?}");
+    assert_eq!(world.locks(), TRANSACTIONS);
 }
