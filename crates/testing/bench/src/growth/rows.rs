@@ -147,7 +147,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "watches",
         about: "HTTP watches that get one change each",
-        size: 500,
+        size: 300,
         job: Job::Watches,
     },
     Row {

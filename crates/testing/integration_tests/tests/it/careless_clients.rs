@@ -8,9 +8,8 @@ use test_cluster::careless::{Case, HARMFUL_SIZES, Trial};
 /// Returns the size of a case for debug builds.
 fn size_of(case: Case) -> usize {
     match case {
-        // These run one after another, and a debug build needs minutes for their harmful sizes.
+        // The trims run one after another, and a debug build needs minutes for their harmful size.
         Case::JournalTrims => 600,
-        Case::LockWaiters => 300,
         _ => {
             let listed = HARMFUL_SIZES.iter().find(|(known, _)| *known == case);
             listed.unwrap().1

@@ -13,6 +13,9 @@ use crate::Wait;
 const TIMEOUT_MS: u64 = TIMEOUT.as_secs() * 1000;
 /// The `wait_timeout` of a request that fails at once if the key is locked.
 const NO_WAIT: i64 = -1;
+/// A connection carries `server.grpc-concurrent-stream` calls at once. With more waiters, the call
+/// that releases the lock would queue behind theirs, in the client.
+const WAITERS_PER_CONNECTION: usize = 500;
 
 fn lock_request(key: &[u8], start_ts: u64) -> PessimisticLockRequest {
     let mut request = requests::pessimistic_lock([key], start_ts, start_ts);
@@ -70,15 +73,20 @@ pub(super) async fn wait_for_one_key(
     count: usize,
 ) -> anyhow::Result<Outcome> {
     let key = txn_prefix(target, name);
-    let region = Region::of(target, KeyKind::Txn, &key);
     let first_ts = target.timestamps(count).await?;
 
-    // Otherwise each waiter would locate the region, on a connection of its own.
-    region.leader().await?;
+    // Each of these has a connection of its own, once it knows the leader.
+    let mut connections = Vec::new();
+    for _ in 0..count.div_ceil(WAITERS_PER_CONNECTION) {
+        let region = Region::of(target, KeyKind::Txn, &key);
+        region.leader().await?;
+        connections.push(region);
+    }
 
     let waiters = (first_ts..)
+        .zip(connections.iter().cycle())
         .take(count)
-        .map(|start_ts| Outcome::of(lock_and_unlock(&region, &key, start_ts)));
+        .map(|(start_ts, region)| Outcome::of(lock_and_unlock(region, &key, start_ts)));
     Ok(Outcome::of_all(try_join_all(waiters).await?))
 }
 

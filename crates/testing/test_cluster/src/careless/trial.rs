@@ -6,10 +6,12 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::join_all;
+use tokio::task::spawn_blocking;
 
 use super::bystander::{self, Bystander};
 use super::{Case, Outcome, Target};
@@ -81,10 +83,11 @@ impl Trial {
             prepared.with_context(|| format!("prepare {case:?}"))?;
         }
 
+        let target = Arc::new(target);
         let run_case = async |&(case, size): &(Case, usize)| CaseResult {
             case,
             size,
-            outcome: case.run(&target, size).await,
+            outcome: run_on_own_thread(case, Arc::clone(&target), size).await,
         };
         let cases = join_all(cases.iter().map(run_case)).await;
         let bystander = bystander.stop().await?;
@@ -172,6 +175,22 @@ impl fmt::Display for Trial {
         writeln!(f, "peak memory of each server in MiB: {peaks:?}")?;
         write!(f, "restarts of PD: {}", self.pd_restarts)
     }
+}
+
+/// A case blocks its thread while it encodes a large message, which must not hold up the others.
+async fn run_on_own_thread(
+    case: Case,
+    target: Arc<Target>,
+    size: usize,
+) -> anyhow::Result<Outcome> {
+    let thread = spawn_blocking(move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build()?;
+
+        runtime.block_on(case.run(&target, size))
+    });
+
+    thread.await?
 }
 
 /// Starts three servers, each in one of `cgroups` if there are any.
