@@ -24,9 +24,12 @@ async fn load(http: &Http) -> HttpResult<RuleSet> {
         Ok(Some(RuleSet::load(state.etcd(), cluster_id)?))
     };
 
-    let text = "placement rules feature is disabled";
-    let disabled = || http_error(StatusCode::PRECONDITION_FAILED, text);
     http.read(look).await?.ok_or_else(disabled)
+}
+
+fn disabled() -> super::HttpError {
+    let text = "placement rules feature is disabled";
+    http_error(StatusCode::PRECONDITION_FAILED, text)
 }
 
 async fn edit(
@@ -34,8 +37,11 @@ async fn edit(
     done: &'static str,
     edit: impl FnOnce(&mut RuleSet) -> Result<()> + Send + 'static,
 ) -> Done {
-    // Fails if placement rules are disabled.
-    load(http).await?;
+    let cluster_id = http.shared().cluster_id;
+    let look = |state: &PdState| Ok(are_enabled(state.etcd(), cluster_id)?);
+    if !http.read(look).await? {
+        return Err(disabled());
+    }
 
     http.write(move |state, cluster_id| plan_edit(state, cluster_id, edit))
         .await?;
@@ -95,13 +101,9 @@ pub(super) async fn batch(
             match operation.action {
                 Action::Add => set.put_rule(rule),
                 Action::Del if operation.delete_by_id_prefix => {
-                    let rules = &mut set.group(&rule.group_id).rules;
-                    rules.retain(|existing| !existing.id.starts_with(&rule.id));
+                    set.delete_rules_by_prefix(&rule.group_id, &rule.id);
                 }
-                Action::Del => {
-                    let rules = &mut set.group(&rule.group_id).rules;
-                    rules.retain(|existing| existing.id != rule.id);
-                }
+                Action::Del => set.delete_rule(&rule.group_id, &rule.id),
             }
         }
         Ok(())
@@ -228,7 +230,7 @@ pub(super) async fn one(
 pub(super) async fn delete(State(http): State<Http>, Path(rest): Path<String>) -> Done {
     let (group, id) = group_and_id(&rest)?;
     edit(&http, "Delete rule successfully.", move |set| {
-        set.group(&group).rules.retain(|rule| rule.id != id);
+        set.delete_rule(&group, &id);
         Ok(())
     })
     .await
@@ -275,9 +277,7 @@ pub(super) async fn set_group(State(http): State<Http>, Body(group): Body<Group>
         return Err(bad_request("a rule group needs an id"));
     }
     edit(&http, "Update rule group successfully.", move |set| {
-        let bundle = set.group(&group.id);
-        bundle.group_index = group.index;
-        bundle.group_override = group.overrides;
+        set.configure_group(&group.id, group.index, group.overrides);
         Ok(())
     })
     .await

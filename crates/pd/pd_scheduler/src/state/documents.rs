@@ -9,6 +9,7 @@ use kvproto_messages::mvccpb::KeyValue;
 use pd_core::change::Change;
 use pd_core::etcd_writes;
 use pd_etcd::{EtcdState, requests};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -71,8 +72,9 @@ pub(crate) fn put(key: Vec<u8>, document: &Value) -> PutRequest {
     requests::put(key, document.to_string())
 }
 
-pub(crate) fn put_op(key: Vec<u8>, document: &Value) -> RequestOp {
-    requests::put_op(put(key, document))
+pub(crate) fn put_op(key: Vec<u8>, document: &impl Serialize) -> RequestOp {
+    let value = serde_json::to_vec(document).expect("the maps of a document have string keys");
+    requests::put_op(requests::put(key, value))
 }
 
 pub(crate) fn delete_op(key: Vec<u8>) -> RequestOp {

@@ -4,4 +4,5 @@
 mod corrupt_documents;
 mod leader_schedulers;
 mod released_documents;
+mod rule_edits;
 mod world;

@@ -16,7 +16,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// A placement rule, as clients send it and as it is stored.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RuleSpec {
     /// The group that the rule belongs to.
@@ -42,7 +42,7 @@ pub struct RuleSpec {
     pub(super) isolation_level: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Constraint {
     key: String,
@@ -98,6 +98,11 @@ impl RuleSpec {
 
     /// Returns whether this is the default rule, and says no more than the settings can.
     pub(super) fn is_plain_default(&self) -> bool {
+        // This spares all other rules the allocations of the comparison.
+        if self.id != DEFAULT_RULE {
+            return false;
+        }
+
         *self
             == RuleSpec {
                 count: self.count,
@@ -117,20 +122,22 @@ impl RuleSpec {
         [&self.start_key, &self.end_key].map(|key| hex::decode(key).unwrap_or_default())
     }
 
+    pub(super) fn role(&self) -> Result<RuleRole, String> {
+        match self.role.as_str() {
+            "voter" => Ok(RuleRole::Voter),
+            "leader" => Ok(RuleRole::Leader),
+            "follower" => Ok(RuleRole::Follower),
+            "learner" => Ok(RuleRole::Learner),
+            other => Err(format!(
+                "invalid role {other:?}: use voter, leader, follower or learner"
+            )),
+        }
+    }
+
     pub(super) fn to_rule(&self) -> Result<Rule, String> {
         let mut rule = Rule::default();
         rule.name = self.name();
-        rule.role = match self.role.as_str() {
-            "voter" => RuleRole::Voter,
-            "leader" => RuleRole::Leader,
-            "follower" => RuleRole::Follower,
-            "learner" => RuleRole::Learner,
-            other => {
-                return Err(format!(
-                    "invalid role {other:?}: use voter, leader, follower or learner"
-                ));
-            }
-        };
+        rule.role = self.role()?;
 
         rule.count = usize::try_from(self.count).unwrap_or_default();
         let constraints = self.label_constraints.iter().map(Constraint::parse);

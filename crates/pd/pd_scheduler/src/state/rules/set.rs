@@ -3,7 +3,9 @@
 //! Each group is one document in the etcd store. The rule `pd/default` is not stored as long as the
 //! replication settings can express it, so the two never disagree.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kvproto_messages::etcdserverpb::RequestOp;
 use pd_core::change::Change;
@@ -16,29 +18,63 @@ use serde_json::{Value, json};
 
 use super::bundle::{Bundle, DEFAULT_GROUP, RuleSpec};
 use crate::error::{Error, Result};
-use crate::state::format::hex_key;
+use crate::state::format::{hex_key, or_empty};
 use crate::state::{documents, placement_settings, settings};
 
-/// The document of a group.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Stored {
-    #[serde(flatten)]
-    bundle: Bundle,
+/// The settings and the rules of a group.
+#[derive(Clone, Default, PartialEq)]
+struct Group {
+    index: i64,
+    overrides: bool,
+    /// By id. The sets before and after an edit share the rules that it leaves alone.
+    rules: BTreeMap<String, Arc<RuleSpec>>,
+}
+
+impl Group {
+    fn put_rule(&mut self, rule: RuleSpec) {
+        self.rules.insert(rule.id.clone(), Arc::new(rule));
+    }
+}
+
+/// The document of a group. It has the fields of a [`Bundle`], but does not flatten one: serde
+/// would buffer all the rules before it parses them.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Stored<'a> {
+    group_id: String,
+    #[serde(default)]
+    group_index: i64,
+    #[serde(default)]
+    group_override: bool,
+    #[serde(default, deserialize_with = "or_empty")]
+    rules: Vec<Cow<'a, RuleSpec>>,
     /// Whether the group also has the rule that the replication settings state.
     #[serde(default)]
     has_default: bool,
 }
 
-impl Stored {
+impl<'a> Stored<'a> {
     /// Returns the document of a group, which needs none while it is as in a new cluster.
-    fn of(mut bundle: Bundle) -> Option<Stored> {
-        let default = bundle.rules.extract_if(.., |rule| rule.is_plain_default());
-        let has_default = default.count() > 0;
+    fn of(group_id: &str, group: &'a Group) -> Option<Stored<'a>> {
+        let mut rules = Vec::new();
+        let mut has_default = false;
+        for rule in group.rules.values().map(Arc::as_ref) {
+            if rule.is_plain_default() {
+                has_default = true;
+            } else {
+                rules.push(Cow::Borrowed(rule));
+            }
+        }
 
-        let is_new = bundle == Bundle::empty(&bundle.group_id)
-            && has_default == (bundle.group_id == DEFAULT_GROUP);
-        (!is_new).then_some(Stored {
-            bundle,
+        let is_empty = rules.is_empty() && group.index == 0 && !group.overrides;
+        if is_empty && has_default == (group_id == DEFAULT_GROUP) {
+            return None;
+        }
+
+        Some(Stored {
+            group_id: group_id.to_owned(),
+            group_index: group.index,
+            group_override: group.overrides,
+            rules,
             has_default,
         })
     }
@@ -68,7 +104,7 @@ pub(super) struct RuleRange<'a> {
 
 /// All rule groups, by id.
 #[derive(Clone, Default)]
-pub struct RuleSet(BTreeMap<String, Bundle>);
+pub struct RuleSet(BTreeMap<String, Group>);
 
 impl RuleSet {
     /// Reads the stored groups, and adds the default rule from the replication settings.
@@ -77,12 +113,21 @@ impl RuleSet {
         let mut set = RuleSet::default();
         set.put_rule(default.clone());
 
-        for (_, stored) in documents::read_prefix::<Stored>(etcd, &prefix(cluster_id))? {
-            let mut bundle = stored.bundle;
-            if stored.has_default {
-                bundle.rules.push(default.clone());
+        for (_, stored) in documents::read_prefix::<Stored<'_>>(etcd, &prefix(cluster_id))? {
+            let mut group = Group {
+                index: stored.group_index,
+                overrides: stored.group_override,
+                rules: BTreeMap::new(),
+            };
+
+            for rule in stored.rules {
+                group.put_rule(rule.into_owned());
             }
-            set.0.insert(bundle.group_id.clone(), bundle);
+            if stored.has_default {
+                group.put_rule(default.clone());
+            }
+
+            set.0.insert(stored.group_id, group);
         }
         Ok(set)
     }
@@ -90,48 +135,83 @@ impl RuleSet {
     /// Returns whether the replication settings take effect through the default rule.
     pub fn has_plain_default(&self) -> bool {
         let group = self.0.get(DEFAULT_GROUP);
-        group.is_some_and(|bundle| bundle.rules.iter().any(RuleSpec::is_plain_default))
+        group.is_some_and(|group| group.rules.values().any(|rule| rule.is_plain_default()))
     }
 
     /// Returns the groups that have rules or settings, and their rules, by priority.
-    pub fn bundles(&self) -> Vec<Bundle> {
-        let mut bundles: Vec<Bundle> = self.0.values().cloned().collect();
-        bundles.retain(|bundle| *bundle != Bundle::empty(&bundle.group_id));
+    pub fn bundles(self) -> Vec<Bundle> {
+        let mut bundles = Vec::new();
+        for (group_id, group) in self.0 {
+            if group == Group::default() {
+                continue;
+            }
+
+            // Both sorts are stable, so equal indexes stay in the order of the ids.
+            let rules = group.rules.into_values().map(Arc::unwrap_or_clone);
+            let mut rules: Vec<RuleSpec> = rules.collect();
+            rules.sort_by_key(|rule| rule.index);
+
+            bundles.push(Bundle {
+                group_id,
+                group_index: group.index,
+                group_override: group.overrides,
+                rules,
+            });
+        }
 
         bundles.sort_by_key(|bundle| bundle.group_index);
-        for bundle in &mut bundles {
-            bundle
-                .rules
-                .sort_by_key(|rule| (rule.index, rule.id.clone()));
-        }
         bundles
     }
 
     /// Returns a group, which is created if it does not exist.
-    pub fn group(&mut self, group_id: &str) -> &mut Bundle {
-        let entry = self.0.entry(group_id.to_owned());
-        entry.or_insert_with(|| Bundle::empty(group_id))
+    fn group(&mut self, group_id: &str) -> &mut Group {
+        self.0.entry(group_id.to_owned()).or_default()
+    }
+
+    /// Changes the settings of a group. Its rules stay.
+    pub fn configure_group(&mut self, group_id: &str, index: i64, overrides: bool) {
+        let group = self.group(group_id);
+        group.index = index;
+        group.overrides = overrides;
     }
 
     /// Adds a rule, or replaces the one with the same group and id.
     pub fn put_rule(&mut self, rule: RuleSpec) {
-        let rules = &mut self.group(&rule.group_id).rules;
-        rules.retain(|existing| existing.id != rule.id);
-        rules.push(rule);
+        self.group(&rule.group_id).put_rule(rule);
+    }
+
+    /// Deletes a rule, if it exists.
+    pub fn delete_rule(&mut self, group_id: &str, id: &str) {
+        self.group(group_id).rules.remove(id);
+    }
+
+    /// Deletes the rules of a group whose id starts with `id_prefix`.
+    pub fn delete_rules_by_prefix(&mut self, group_id: &str, id_prefix: &str) {
+        let rules = &mut self.group(group_id).rules;
+
+        let later_ids = rules.range(id_prefix.to_owned()..).map(|(id, _)| id);
+        let matching = later_ids.take_while(|id| id.starts_with(id_prefix));
+        let ids: Vec<String> = matching.cloned().collect();
+
+        for id in ids {
+            rules.remove(&id);
+        }
     }
 
     /// Replaces the groups of `bundles`. The other groups stay.
     pub fn put_bundles(&mut self, bundles: Vec<Bundle>) -> Result<()> {
-        for mut bundle in bundles {
-            let group_id = bundle.group_id.clone();
+        for bundle in bundles {
+            let group_id = bundle.group_id;
             if group_id.is_empty() {
                 return Err(invalid("a bundle needs a group_id".to_owned()));
             }
 
-            let rules = std::mem::take(&mut bundle.rules);
-            *self.group(&group_id) = bundle;
+            let group = self.group(&group_id);
+            group.index = bundle.group_index;
+            group.overrides = bundle.group_override;
+            group.rules.clear();
 
-            for mut rule in rules {
+            for mut rule in bundle.rules {
                 if !rule.group_id.is_empty() && rule.group_id != group_id {
                     let name = rule.name();
                     return Err(invalid(format!(
@@ -139,7 +219,7 @@ impl RuleSet {
                     )));
                 }
                 rule.group_id.clone_from(&group_id);
-                self.put_rule(rule);
+                group.put_rule(rule);
             }
         }
         Ok(())
@@ -148,8 +228,8 @@ impl RuleSet {
     /// Deletes the rules and the settings of the groups whose id matches.
     pub fn delete_groups(&mut self, matches: impl Fn(&str) -> bool) {
         // The empty group stays in the map, so that `plan_edit` deletes its document.
-        for (group_id, bundle) in self.0.iter_mut().filter(|(id, _)| matches(id)) {
-            *bundle = Bundle::empty(group_id);
+        for (_, group) in self.0.iter_mut().filter(|(id, _)| matches(id)) {
+            *group = Group::default();
         }
     }
 
@@ -167,13 +247,13 @@ impl RuleSet {
     /// Divides the key space wherever the rules in force change. The first range starts at the
     /// empty key.
     pub(super) fn ranges(&self) -> Vec<RuleRange<'_>> {
-        let mut by_priority: Vec<(&Bundle, &RuleSpec)> = Vec::new();
+        let mut by_priority: Vec<(&Group, &RuleSpec)> = Vec::new();
         for group in self.0.values() {
-            by_priority.extend(group.rules.iter().map(|rule| (group, rule)));
+            by_priority.extend(group.rules.values().map(|rule| (group, Arc::as_ref(rule))));
         }
-        by_priority.sort_by_key(|(group, rule)| {
-            (group.group_index, &group.group_id, rule.index, &rule.id)
-        });
+
+        // The sort is stable, so rules with equal indexes stay in the order of their ids.
+        by_priority.sort_by_key(|&(group, rule)| (group.index, &rule.group_id, rule.index));
 
         // For each key, the positions in `by_priority` of the rules that start or end there.
         let mut edges = BTreeMap::from([(Vec::new(), Vec::new())]);
@@ -209,7 +289,7 @@ impl RuleSet {
         for (position, range) in ranges.iter().enumerate() {
             let mut roles = Vec::new();
             for rule in &range.rules {
-                roles.push(rule.to_rule().map_err(invalid)?.role);
+                roles.push(rule.role().map_err(invalid)?);
             }
 
             let count = |wanted: RuleRole| roles.iter().filter(|role| **role == wanted).count();
@@ -233,16 +313,22 @@ impl RuleSet {
 
 /// Drops the rules that a later rule of the same group, or a later group, overrides.
 fn without_overridden<'a>(
-    by_priority: impl Iterator<Item = (&'a Bundle, &'a RuleSpec)>,
+    by_priority: impl Iterator<Item = (&'a Group, &'a RuleSpec)>,
 ) -> Vec<&'a RuleSpec> {
     let mut in_force: Vec<&RuleSpec> = Vec::new();
     for (group, rule) in by_priority {
+        // The rules of a group are adjacent, so the earlier ones of this group are at the end.
+        let is_same_group = |earlier: &&RuleSpec| earlier.group_id == rule.group_id;
+
         if rule.overrides {
-            in_force.retain(|earlier| earlier.group_id != group.group_id);
+            while in_force.last().is_some_and(is_same_group) {
+                in_force.pop();
+            }
         }
-        if group.group_override {
-            in_force.retain(|earlier| earlier.group_id == group.group_id);
+        if group.overrides && !in_force.last().is_some_and(is_same_group) {
+            in_force.clear();
         }
+
         in_force.push(rule);
     }
     in_force
@@ -302,15 +388,18 @@ pub fn plan_edit(
     let stores = labeled_stores(state);
     let allows_raw_keys = allows_raw_keys(etcd, cluster_id)?;
     let mut operations = Vec::new();
-    for (group_id, bundle) in &after.0 {
-        let old_bundle = before.group(group_id);
+    for (group_id, group) in &after.0 {
+        let old_group = before.group(group_id);
+        if *group == *old_group {
+            continue;
+        }
 
-        // An unchanged rule is not checked again, because its stores may have left since.
-        for rule in bundle
-            .rules
-            .iter()
-            .filter(|rule| !old_bundle.rules.contains(rule))
-        {
+        for (id, rule) in &group.rules {
+            // An unchanged rule is not checked again, because its stores may have left since.
+            if old_group.rules.get(id) == Some(rule) {
+                continue;
+            }
+
             let checked = rule.check(state, &stores, allows_raw_keys);
             checked.map_err(|reason| invalid(format!("rule {}: {reason}", rule.name())))?;
 
@@ -319,11 +408,11 @@ pub fn plan_edit(
             }
         }
 
-        let document = Stored::of(bundle.clone());
-        if document != Stored::of(old_bundle.clone()) {
+        let document = Stored::of(group_id, group);
+        if document != Stored::of(group_id, old_group) {
             let key = (prefix(cluster_id) + &hex::encode(group_id)).into_bytes();
             operations.push(match document {
-                Some(document) => documents::put_op(key, &json!(document)),
+                Some(document) => documents::put_op(key, &document),
                 None => documents::delete_op(key),
             });
         }
@@ -348,5 +437,5 @@ fn put_settings(etcd: &EtcdState, cluster_id: u64, default: &RuleSpec) -> Result
     }
 
     let key = settings::document_key(cluster_id);
-    Ok(documents::put_op(key, &json!(overrides)))
+    Ok(documents::put_op(key, &overrides))
 }
