@@ -26,7 +26,7 @@ const LOGICAL_BITS: u32 = 18;
 /// The default flow control window of HTTP/2.
 const WINDOW_BYTES: i32 = 64 << 10;
 
-type Secure = Box<dyn Fn(ChannelBuilder) -> ChannelBuilder>;
+type Secure = Box<dyn Fn(ChannelBuilder) -> ChannelBuilder + Send + Sync>;
 
 /// The cluster that careless clients use, and the keys that they may use in it.
 pub struct Target {
@@ -81,7 +81,7 @@ impl Target {
     pub fn with_tls(
         mut self,
         trust: Trust,
-        secure: impl Fn(ChannelBuilder) -> ChannelBuilder + 'static,
+        secure: impl Fn(ChannelBuilder) -> ChannelBuilder + Send + Sync + 'static,
     ) -> Target {
         self.trust = Some(trust);
         self.secure = Box::new(secure);
