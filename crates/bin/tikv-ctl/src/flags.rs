@@ -75,6 +75,10 @@ pub(crate) struct Target {
     #[arg(long, value_name = "NAME", global = true)]
     pub(crate) keyspace: Option<String>,
 
+    /// Ignore the keyspace of the profile and of TIKV_CTL_KEYSPACE
+    #[arg(long, conflicts_with = "keyspace", global = true)]
+    pub(crate) no_keyspace: bool,
+
     /// Timeout of one request
     #[arg(long, value_name = "TIME", default_value = "10s", global = true)]
     pub(crate) timeout: ReadableDuration,
@@ -147,6 +151,9 @@ impl Target {
         let mut call = "tikv-ctl".to_owned();
         if self.no_profile {
             call.push_str(" --no-profile");
+        }
+        if self.no_keyspace {
+            call.push_str(" --no-keyspace");
         }
 
         for (flag, value) in options {

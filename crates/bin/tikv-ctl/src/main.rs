@@ -95,7 +95,7 @@ fn parse_command_line() -> anyhow::Result<Flags> {
             let has_pd_flag = matches.value_source("pd") == Some(ValueSource::CommandLine);
             let pd_flag = has_pd_flag.then(|| flags.target.pd.clone());
 
-            profile::complete(&mut flags.target, pd_flag, &variables)?;
+            profile::complete(&mut flags.target, &flags.command, pd_flag, &variables)?;
         }
     }
     Ok(flags)

@@ -12,7 +12,9 @@ use serde::Deserialize;
 
 use crate::commands::security::cert;
 use crate::connect::pd_http::addr_of;
-use crate::flags::Target;
+use crate::flags::access::AccessOp;
+use crate::flags::bulk::{BulkCommand, LogOp};
+use crate::flags::{Command, Target};
 
 /// Looks up an environment variable.
 type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
@@ -71,6 +73,7 @@ pub(crate) fn has_settings(variables: Variables<'_>) -> bool {
 /// An error names the source of the bad value.
 pub(crate) fn complete(
     target: &mut Target,
+    command: &Command,
     pd_flag: Option<Vec<String>>,
     variables: Variables<'_>,
 ) -> anyhow::Result<()> {
@@ -92,16 +95,52 @@ pub(crate) fn complete(
 
     complete_pd(target, &layers)?;
     complete_tls(target, &layers)?;
+    complete_keyspace(target, command, &layers)
+}
 
-    if target.keyspace.is_none()
-        && let Some(keyspace) = layers
-            .iter()
-            .find_map(|layer| layer.settings.keyspace.as_ref())
-    {
-        target.keyspace = Some(keyspace.clone());
-        target.implied.values.insert("--keyspace", keyspace.clone());
+fn complete_keyspace(
+    target: &mut Target,
+    command: &Command,
+    layers: &[Layer],
+) -> anyhow::Result<()> {
+    if target.keyspace.is_some() || target.no_keyspace {
+        return Ok(());
     }
+
+    let mut keyspaces = layers
+        .iter()
+        .filter_map(|layer| Some((&layer.source, layer.settings.keyspace.as_ref()?)));
+    let Some((source, keyspace)) = keyspaces.next() else {
+        return Ok(());
+    };
+
+    ensure!(
+        !needs_explicit_keyspace(command),
+        "nothing was changed, because {} would confine or redirect this command to the keyspace \
+         {keyspace}; pass --keyspace {} for that, or --no-keyspace",
+        source.name_of("--keyspace"),
+        logger::shell_word(keyspace)
+    );
+
+    target.keyspace = Some(keyspace.clone());
+    target.implied.values.insert("--keyspace", keyspace.clone());
     Ok(())
+}
+
+/// Returns whether a keyspace decides how much the command copies, replaces or permits.
+///
+/// Neither guess is safe for such a command. With the profile's keyspace, a restore overwrites that
+/// keyspace with another one, and a revocation leaves other grants. Without it, a grant or a
+/// restore reaches every keyspace.
+fn needs_explicit_keyspace(command: &Command) -> bool {
+    match command {
+        Command::Bulk(BulkCommand::Backup(args)) => args.op.is_none(),
+        Command::Bulk(BulkCommand::Restore(args)) => !args.abandon,
+        Command::Bulk(BulkCommand::Log(LogOp::Start { .. }) | BulkCommand::Undo(_))
+        | Command::Access(AccessOp::Grant { .. } | AccessOp::Revoke { .. })
+        | Command::UnsafeDestroyRange(_) => true,
+        _ => false,
+    }
 }
 
 /// `layers` begins with the flags.

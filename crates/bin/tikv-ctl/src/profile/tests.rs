@@ -23,8 +23,13 @@ impl Home {
         self.0.path().join(".config/tikv-ctl").join(name)
     }
 
-    /// Completes a command line. Each word is a flag, or a variable as `NAME=VALUE`.
+    /// Completes a command line of `status`. Each word is a flag, or a variable as `NAME=VALUE`.
     fn target(&self, words: &str) -> anyhow::Result<Target> {
+        self.target_of("status", words)
+    }
+
+    /// Like [`Home::target`], for any command.
+    fn target_of(&self, command: &str, words: &str) -> anyhow::Result<Target> {
         let (flags, assignments): (Vec<&str>, Vec<&str>) = words
             .split_whitespace()
             .partition(|word| word.starts_with("--"));
@@ -39,10 +44,13 @@ impl Home {
             Some(value.into())
         };
 
-        let mut target = Flags::parse_from([&["tikv-ctl", "status"][..], &flags].concat()).target;
+        let arguments = ["tikv-ctl"].into_iter().chain(command.split(' '));
+        let parsed = Flags::parse_from(arguments.chain(flags));
+
+        let mut target = parsed.target;
         let pd_flag = words.contains("--pd=").then(|| target.pd.clone());
 
-        complete(&mut target, pd_flag, &variables)?;
+        complete(&mut target, &parsed.command, pd_flag, &variables)?;
         Ok(target)
     }
 }
@@ -62,6 +70,44 @@ fn first_source_wins_and_hints_reach_the_same_cluster(words: &str, endpoints: &s
     assert_eq!(target.call(), call);
     assert_eq!(target.keyspace.is_none(), target.no_profile);
     assert_eq!(target.ca_path.is_none(), target.no_profile);
+}
+
+#[test_case("backup monday")]
+#[test_case("restore monday --overwrite")]
+#[test_case("log start logs")]
+#[test_case("undo --to-time 5m")]
+#[test_case("access grant app write")]
+#[test_case("access revoke app")]
+#[test_case("unsafe-destroy-range a b")]
+fn command_that_a_keyspace_would_confine_needs_it_on_the_command_line(command: &str) {
+    let home = Home::new("keyspace = 'shop'", &["ops"]);
+
+    let error = home.target_of(command, "").unwrap_err().to_string();
+    assert!(error.contains("profile.toml would confine"), "{error}");
+
+    let error = home.target_of(command, "TIKV_CTL_KEYSPACE=hr").unwrap_err();
+    assert!(error.to_string().contains("--keyspace hr"), "{error}");
+
+    let confined = home.target_of(command, "--keyspace=shop").unwrap();
+    assert_eq!(confined.call(), "tikv-ctl --keyspace shop");
+
+    let whole = home.target_of(command, "--no-keyspace").unwrap();
+    assert_eq!(whole.keyspace, None);
+    assert_eq!(whole.call(), "tikv-ctl --no-keyspace");
+}
+
+#[test_case("txn get a")]
+#[test_case("export pairs.csv")]
+#[test_case("backup verify monday")]
+#[test_case("restore --abandon")]
+#[test_case("log status")]
+#[test_case("access list")]
+fn other_command_takes_the_keyspace_of_the_profile(command: &str) {
+    let home = Home::new("keyspace = 'shop'", &["ops"]);
+
+    let target = home.target_of(command, "").unwrap();
+
+    assert_eq!(target.keyspace.as_deref(), Some("shop"));
 }
 
 #[test_case(&["ops"], "", "ops"; "only client")]
