@@ -413,7 +413,8 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// [`Error::VersionsGone`] if GC has passed the checkpoint.
+    /// [`Error::VersionsGone`] if GC has passed the checkpoint. [`Error::Invalid`] if the log has
+    /// no key, and the cluster has been encrypted since its start.
     pub fn resume_log(&self) -> Result<LogTaskStatus> {
         let session = Session::new(self);
         let task = Task::require(&session)?;
@@ -422,6 +423,9 @@ impl Cluster {
         if !status.is_paused {
             return Err(Error::Invalid("the log backup is not paused".to_owned()));
         }
+
+        // An encrypted store would pause the log again, but only while that store is running.
+        self.check_has_key(&task.location())?;
 
         task.change(|| task.unpause(status.checkpoint))?;
 

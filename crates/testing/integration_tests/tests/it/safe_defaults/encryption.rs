@@ -177,6 +177,10 @@ async fn store_pauses_a_running_log_without_a_key() {
         status.contains("paused") && status.contains(NEEDS_KEY)
     })
     .await;
+
+    // The command itself refuses, and does not leave that to a store, which may be down.
+    let resumed = site.ctl(&pd, &["log", "resume"]);
+    assert_failed_with(&resumed, "tikv-ctl: the cluster is encrypted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
