@@ -243,6 +243,9 @@ pub(crate) struct UndoArgs {
     /// Undo raw keys instead of transactional ones, which needs API V2 and a log
     #[arg(long)]
     pub(crate) raw: bool,
+    /// Undo the transactional keys under API V1 although the range has raw keys, or no others
+    #[arg(long, conflicts_with = "raw")]
+    pub(crate) txn: bool,
     /// Read the past from this log, which may be stopped or of another cluster
     #[arg(long, value_name = "DEST")]
     pub(crate) log: Option<String>,

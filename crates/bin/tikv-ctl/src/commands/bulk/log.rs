@@ -54,19 +54,20 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
                 show_totals(base.totals)
             );
             let mut description = Description::of(result);
-            if cluster.api_version() != ApiVersion::V2 {
-                description
-                    .lines
-                    .push("left out: raw keys, which only API V2 can log".to_owned());
-            }
             if let Some(task) = cluster.log_task()? {
-                description = description.with_task(&task);
+                description = description.with_task(&task, cluster.api_version());
             }
             description.with_log(&log)
         }
         LogOp::Status => status(console)?,
-        LogOp::Pause => Description::of("paused").with_task(&console.connect()?.pause_log()?),
-        LogOp::Resume => Description::of("resumed").with_task(&console.connect()?.resume_log()?),
+        LogOp::Pause => {
+            let cluster = console.connect()?;
+            Description::of("paused").with_task(&cluster.pause_log()?, cluster.api_version())
+        }
+        LogOp::Resume => {
+            let cluster = console.connect()?;
+            Description::of("resumed").with_task(&cluster.resume_log()?, cluster.api_version())
+        }
         LogOp::Stop => {
             let task = console.connect()?.stop_log()?;
             let end = show(task.checkpoint);
@@ -109,7 +110,7 @@ fn status(console: &Console) -> anyhow::Result<Description> {
         .context("the cluster has no log backup")?;
 
     let state = if task.is_paused { "paused" } else { "running" };
-    let mut description = Description::of(state).with_task(&task);
+    let mut description = Description::of(state).with_task(&task, cluster.api_version());
 
     match cluster.describe_running_log() {
         Ok(log) => Ok(description.with_log(&log)),
@@ -161,7 +162,7 @@ impl Description {
         }
     }
 
-    fn with_task(mut self, task: &LogTaskStatus) -> Description {
+    fn with_task(mut self, task: &LogTaskStatus, api_version: ApiVersion) -> Description {
         let lag_ms = task
             .now
             .physical()
@@ -180,6 +181,13 @@ impl Description {
             describe_period(task.base_interval),
             describe_period(task.retention)
         ));
+
+        let has_raw_keys = api_version == ApiVersion::V2;
+        if !has_raw_keys {
+            self.lines
+                .push("left out: raw keys, which only API V2 can log".to_owned());
+        }
+
         self.lines.push(format!(
             "checkpoint {}, {lag:.1} s behind",
             show(task.checkpoint)
@@ -193,6 +201,7 @@ impl Description {
             "start-ts": task.start_ts.to_string(),
             "checkpoint": task.checkpoint.to_string(),
             "keyspace": task.keyspace,
+            "has-raw-keys": has_raw_keys,
             "from": escape(&task.range.start),
             "to": escape(&task.range.end),
             "base-interval-seconds": task.base_interval.map(|time| time.as_secs()),

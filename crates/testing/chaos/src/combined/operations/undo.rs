@@ -24,7 +24,7 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
     let from = format!("--from={}", span.first());
     let to = format!("--to={}", span.table.key(span.rows.end));
     let time = format!("--to-time={}", target.ts);
-    let result = try_ctl(world, &["undo", "--yes", &from, &to, &time]).await;
+    let result = try_ctl(world, &["undo", "--txn", "--yes", &from, &to, &time]).await;
 
     let client = application::client_of(world).await;
     application::until_unlocked(world, client, &span.keys().collect()).await;

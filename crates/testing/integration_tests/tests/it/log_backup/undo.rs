@@ -62,6 +62,32 @@ async fn undo_returns_one_prefix_and_can_be_undone() {
 }
 
 #[tokio::test]
+async fn undo_of_raw_keys_fails_under_api_v1() {
+    let source = Source::logging().await;
+    source.prints("log status", "left out: raw keys");
+
+    source.run("raw put cust/1 ada");
+    let before = commit(&source.client, &[("cust/2", "bob")]).await;
+
+    source.run("raw put cust/1 wrong");
+    commit(&source.client, &[("cust/2", "wrong")]).await;
+
+    let undo = format!("undo --to-time {before} --yes");
+    source.fails_with(&format!("{undo} --prefix cust/"), "the range has raw keys");
+    assert_eq!(source.run("txn get cust/2"), "wrong\n");
+
+    source.prints(
+        &format!("{undo} --prefix cust/ --txn"),
+        "left out: raw keys",
+    );
+    assert_eq!(source.run("txn get cust/2"), "bob\n");
+    assert_eq!(source.run("raw get cust/1"), "wrong\n");
+
+    source.run("raw delete cust/1");
+    source.fails_with(&format!("{undo} --prefix cust/1"), "no transactional key");
+}
+
+#[tokio::test]
 async fn range_deletion_is_undone_only_from_a_log_that_covers_it() {
     let source = Source::start("").await;
     let long = "l".repeat(1000);
