@@ -56,7 +56,7 @@ use crate::{POLL_INTERVAL, in_temporary_directory};
 use at_rest::AtRest;
 use damage::DamageInjector;
 use layout::Layout;
-use operations::{Operation, compaction, regions};
+use operations::{Operation, careless, compaction, regions};
 use profile::{GcWorker, Profile};
 pub use report::CombinedReport;
 use report::SeedReport;
@@ -527,6 +527,13 @@ impl<'a> Run<'a> {
     /// Runs step 4, which makes visible what GC, compactions or a restart would lose later.
     async fn collect_and_restart(&mut self) -> anyhow::Result<()> {
         let world = Arc::clone(&self.world);
+
+        if world.profile.has(Operation::CarelessTenant) {
+            let deletion = careless::delete_keys(&world);
+            self.within_timeout("the deletion of the careless tenant's keys", deletion)
+                .await??;
+        }
+
         if Operation::Gc.is_possible_with(world.profile.api) {
             let gc = compaction::advance_safe_point(&world, GcWorker::Client);
             self.within_timeout("GC", gc).await?;

@@ -4,8 +4,11 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use futures::future::join_all;
-use kvproto::kvrpcpb::{DeleteRangeRequest, PrewriteRequest, ScanLockRequest};
+use kvproto::kvrpcpb::{
+    DeleteRangeRequest, PrewriteRequest, RawDeleteRangeRequest, ScanLockRequest,
+};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -95,6 +98,44 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         .repeat_after_recovery(async || tenant.remove_locks().await)
         .await;
     world.note_activity(Operation::CarelessTenant, &[table], gc_hold.requested);
+}
+
+/// Deletes all keys of the tenant. The history does not know their values, which can be large, so
+/// they would count as space that the stores have failed to reclaim.
+pub(in crate::combined) async fn delete_keys(world: &World) -> anyhow::Result<()> {
+    let admin = &world.client;
+    let bounds_of = |mode: KeyMode, prefix: String| {
+        let start = admin.layout.named_key(mode, prefix);
+
+        // The tenant's keys go on in ASCII.
+        let end = [start.as_slice(), &[u8::MAX]].concat();
+        (start, end)
+    };
+
+    for table in admin.layout.tables() {
+        if table.mode != KeyMode::Txn {
+            continue;
+        }
+
+        let bounds = bounds_of(KeyMode::Txn, table.careless_prefix());
+        let request = DeleteRangeRequest::over(bounds.clone());
+
+        let error = locks::call(admin, &bounds.0, request).await.error;
+        ensure!(
+            error.is_empty(),
+            "failed to delete a tenant's keys: {error}"
+        );
+    }
+
+    let bounds = bounds_of(KeyMode::Raw, overload::RAW_PREFIX.to_owned());
+    let request = RawDeleteRangeRequest::over(bounds.clone());
+
+    let error = locks::call(admin, &bounds.0, request).await.error;
+    ensure!(
+        error.is_empty(),
+        "failed to delete a tenant's keys: {error}"
+    );
+    Ok(())
 }
 
 impl Tenant<'_> {

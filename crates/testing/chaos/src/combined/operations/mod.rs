@@ -5,7 +5,7 @@
 mod application;
 mod backup;
 mod backup_chain;
-mod careless;
+pub(super) mod careless;
 pub(super) mod compaction;
 mod http;
 mod ingest;

@@ -17,7 +17,7 @@ use crate::combined::world::World;
 const DURATION_MAX: Duration = Duration::from_secs(20);
 
 /// The raw keys lie below all tables.
-const RAW_PREFIX: &str = "careless/";
+pub(super) const RAW_PREFIX: &str = "careless/";
 
 /// The sizes leave the cores to the rest of the test. Three cases are missing:
 ///
